@@ -77,7 +77,8 @@ impl Saboteur for Forger {
             && let Some(&[kind, call, a, b]) = self.input.get(self.at..self.at + 4)
         {
             self.at += 4;
-            let (call, number) = (call % 4, [0xcf, a, a, a, a, a, a, a, b]);
+            let call = call % 4;
+            let number = [0xcf, a, a, a, a, a, a, a, b];
             let frame = match kind % 24 {
                 1 => vec![1, call, 0xc4, 2, a, b],
                 2 => vec![2, call, 0xc3, 0xc4, 2, a, b],

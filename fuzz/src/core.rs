@@ -364,7 +364,8 @@ impl Run {
             timeout: cursor.flag().then(|| Duration::from_millis(cursor.number())),
             end: if cursor.flag() { QueryEnd::AtDeadline } else { QueryEnd::WhenAnswered },
         };
-        let (name, payload) = (cursor.text().to_owned(), bytes(cursor.bytes()));
+        let name = cursor.text().to_owned();
+        let payload = bytes(cursor.bytes());
         self.tell(Input::Query { name, payload, params });
     }
 
@@ -430,7 +431,8 @@ fn bytes(of: &[u8]) -> Bytes {
 /// Generates a memberlist or Serf message.
 fn message(cursor: &mut Cursor<'_>) -> Vec<u8> {
     let mut out = Vec::new();
-    let (name, from) = (cursor.pick(&NAMES), cursor.pick(&NAMES));
+    let name = cursor.pick(&NAMES);
+    let from = cursor.pick(&NAMES);
     let incarnation = cursor.small();
     let at = addr(cursor.byte());
     let (ip, len) = gossip::ip_bytes(at.ip());

@@ -90,9 +90,12 @@ fn damaged(genuine: &[u8], cursor: &mut Cursor<'_>) -> Bytes {
 
 /// Member `b` joins member `a`, which must never list anything that `b` has not signed.
 pub(crate) fn handshake(data: &[u8]) {
-    let (mut cursor, now) = (Cursor(data), Time::ZERO);
-    let ((mut a, of_a), (mut b, of_b)) = (member("a", 1), member("b", 2));
-    let (from, key) = (addr(2), of_b.credential().key());
+    let mut cursor = Cursor(data);
+    let now = Time::ZERO;
+    let (mut a, of_a) = member("a", 1);
+    let (mut b, of_b) = member("b", 2);
+    let from = addr(2);
+    let key = of_b.credential().key();
     b.join(now, &[addr(1)], Replay::Ignore).expect("the node is running");
     let Some(Output::DialSecure { stream: dialed, hello, .. }) = drain(&mut b).pop() else {
         panic!("b does not dial")
@@ -109,7 +112,8 @@ pub(crate) fn handshake(data: &[u8]) {
         now,
         IdentityInput::Connected { stream: dialed, key: of_a.credential().key(), hello: reply },
     );
-    let (state, mut stream) = (written(&mut b), keys);
+    let state = written(&mut b);
+    let mut stream = keys;
     for _ in 0..STEPS_MAX {
         let input = match cursor.byte() % 6 {
             _ if cursor.is_over() => break,

@@ -39,7 +39,8 @@ fn run(data: &[u8]) {
     let hosts: [HostId; 3] = ["a", "b", "c"].map(|name: &str| {
         let config: Config = Config::lan(name, world.next_addr());
         let host: HostId = world.add_host(Config { kv: true, compression: false, ..config });
-        let (bytes, is_over): (Arc<[u8]>, Arc<AtomicBool>) = (data.into(), Arc::clone(&is_over));
+        let bytes: Arc<[u8]> = data.into();
+        let is_over: Arc<AtomicBool> = Arc::clone(&is_over);
         world.set_layers(host, move |_| vec![Box::new(Mishearing::new(Kv::default(), &bytes, &is_over))]);
         host
     });
@@ -87,7 +88,8 @@ fn run(data: &[u8]) {
 }
 
 fn edit(cursor: &mut Cursor<'_>) -> Edit {
-    let (key, name): (String, String) = (cursor.pick(&KEYS).to_owned(), cursor.pick(&NAMES).to_owned());
+    let key: String = cursor.pick(&KEYS).to_owned();
+    let name: String = cursor.pick(&NAMES).to_owned();
     let action: Action = match cursor.byte() % 8 {
         0 | 1 => Action::Put(Bytes::copy_from_slice(cursor.long_bytes())),
         2 => Action::Delete,

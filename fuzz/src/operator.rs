@@ -43,15 +43,19 @@ pub(crate) fn record(data: &[u8]) {
 }
 
 pub(crate) fn members(data: &[u8]) {
-    let (mut cursor, key) = (Cursor(data), key());
+    let mut cursor = Cursor(data);
+    let key = key();
     let mut world = World::new(1, Quality::good());
-    let (is_over, bytes): (Arc<AtomicBool>, Arc<[u8]>) = (Arc::default(), data.into());
+    let is_over: Arc<AtomicBool> = Arc::default();
+    let bytes: Arc<[u8]> = data.into();
     let views: Arc<Mutex<Vec<View>>> = Arc::default();
     let hosts = ["a", "b", "c"].map(|name| {
         let config = Config::lan(name, world.next_addr());
         let abilities = config.abilities | Capabilities::layer(NUMBER);
         let host = world.add_host(Config { abilities, compression: false, ..config });
-        let (bytes, is_over, views) = (Arc::clone(&bytes), Arc::clone(&is_over), Arc::clone(&views));
+        let bytes = Arc::clone(&bytes);
+        let is_over = Arc::clone(&is_over);
+        let views = Arc::clone(&views);
         world.set_layers(host, move |_| {
             let layer = Operator::default();
             views.lock().expect("nothing panics with it").push(layer.view());
@@ -59,8 +63,8 @@ pub(crate) fn members(data: &[u8]) {
         });
         host
     });
-    let (seed, trust) =
-        (world.addr(hosts[0]), OperatorCommand::Trust { keys: vec![key.public_key()] }.encode());
+    let seed = world.addr(hosts[0]);
+    let trust = OperatorCommand::Trust { keys: vec![key.public_key()] }.encode();
     for host in hosts {
         world.start(host);
         _ = world.command(host, |node, now| node.command_layer(now, NUMBER, &trust));
@@ -75,7 +79,9 @@ pub(crate) fn members(data: &[u8]) {
         let command = if cursor.byte() >= 224 {
             OperatorCommand::Serve { request: Bytes::copy_from_slice(cursor.bytes()) }
         } else {
-            let (kind, id, serial) = (cursor.pick(&KINDS), [cursor.byte() % 3], cursor.number());
+            let kind = cursor.pick(&KINDS);
+            let id = [cursor.byte() % 3];
+            let serial = cursor.number();
             let record = key.sign(kind, &id, serial, &vec![0; cursor.pick(&[0, 2000])]).expect("it is small");
             signed.push(record.clone());
             OperatorCommand::Merge { records: vec![record] }

@@ -25,12 +25,15 @@ const MENDING: Duration = Duration::from_secs(240);
 pub(crate) fn services(data: &[u8]) {
     let mut cursor = Cursor(data);
     let mut world = World::new(1, Quality::good());
-    let (is_over, bytes): (Arc<AtomicBool>, Arc<[u8]>) = (Arc::default(), data.into());
+    let is_over: Arc<AtomicBool> = Arc::default();
+    let bytes: Arc<[u8]> = data.into();
     let views: Arc<Mutex<Vec<View>>> = Arc::default();
     let hosts = NAMES.map(|name| {
         let config = Config::lan(name, world.next_addr());
         let host = world.add_host(Config { services: true, compression: false, ..config });
-        let (bytes, is_over, views) = (Arc::clone(&bytes), Arc::clone(&is_over), Arc::clone(&views));
+        let bytes = Arc::clone(&bytes);
+        let is_over = Arc::clone(&is_over);
+        let views = Arc::clone(&views);
         world.set_layers(host, move |_| {
             let services = Services::default();
             views.lock().expect("nothing panics with it").push(services.view());
@@ -52,7 +55,8 @@ pub(crate) fn services(data: &[u8]) {
         let command = if cursor.byte() == 255 {
             Bytes::copy_from_slice(cursor.bytes())
         } else {
-            let (id, is_written) = (cursor.pick(&IDS).into(), !cursor.byte().is_multiple_of(4));
+            let id = cursor.pick(&IDS).into();
+            let is_written = !cursor.byte().is_multiple_of(4);
             let record = is_written.then(|| Bytes::copy_from_slice(cursor.long_bytes()));
             ServicesCommand::Write { records: vec![OwnRecord { id, record, private: Bytes::new() }] }.encode()
         };

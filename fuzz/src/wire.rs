@@ -109,7 +109,8 @@ pub(crate) fn filter(data: &[u8]) {
 
 pub(crate) fn coordinate(data: &[u8]) {
     let Ok(Some(read)) = Coordinate::decode_ack(data) else { return };
-    let (mut once, mut twice) = (Vec::new(), Vec::new());
+    let mut once = Vec::new();
+    let mut twice = Vec::new();
     read.encode_ack(&mut once);
     let again = Coordinate::decode_ack(&once).ok().flatten().expect("the recording can be read back");
     // Compare the encodings, because NaN is not equal to itself.

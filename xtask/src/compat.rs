@@ -21,7 +21,8 @@ use report::Report;
 use std::collections::BTreeSet;
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
-    let (list, topics_only) = (arguments.flag("--list"), arguments.flag("--topics"));
+    let list = arguments.flag("--list");
+    let topics_only = arguments.flag("--topics");
     let format = arguments.value("--format", "text".to_owned())?;
     arguments.finish()?;
     if !["text", "json"].contains(&format.as_str()) {

@@ -151,7 +151,8 @@ fn job(program: &Path, target: &Target, seconds: u32) -> Result<Job> {
 fn run_all(program: &Path, targets: &[Target], seconds: u32) -> Result<Vec<Findings>> {
     let jobs: VecDeque<Job> =
         targets.iter().map(|target| job(program, target, seconds)).collect::<Result<_>>()?;
-    let (waiting, done) = (Mutex::new(jobs), Mutex::new(Vec::new()));
+    let waiting = Mutex::new(jobs);
+    let done = Mutex::new(Vec::new());
     let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
     thread::scope(|scope| {
         for _ in 0..AT_ONCE {

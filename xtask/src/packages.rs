@@ -42,7 +42,8 @@ pub fn run(mut arguments: Arguments) -> Result<Outcome> {
     ensure!(program.is_file(), "there is no agent binary at {}", program.display());
 
     let scratch = Scratch::create()?;
-    let (mut suites, mut missing) = (Vec::new(), Vec::new());
+    let mut suites = Vec::new();
+    let mut missing = Vec::new();
     match tool("python-tools", Source::Python(PYTHON_TOOLS))? {
         Some(tools) => suites.push(python_steps(&tools, &scratch.0, &program)),
         None => missing.push("the Python client needs `python3` 3.10 or later, `pip` and access to PyPI"),
@@ -99,7 +100,8 @@ fn python_steps(tools: &Path, scratch: &Path, program: &Path) -> Vec<Command> {
         command.env("MYPY_CACHE_DIR", tools.join("cache")).env("PIP_DISABLE_PIP_VERSION_CHECK", "1");
         command
     };
-    let (python, ruff) = (Path::new("python3"), tools.join("bin/ruff"));
+    let python = Path::new("python3");
+    let ruff = tools.join("bin/ruff");
     let mut install =
         step(python, "-m pip install --quiet --no-index --no-build-isolation . --target", tools);
     install.arg(scratch);
@@ -138,7 +140,8 @@ fn go_steps(root: &Path, program: &Path) -> Result<Vec<Command>> {
 fn run_steps(steps: Vec<Command>) -> Result<bool> {
     let mut passed = true;
     for mut step in steps {
-        let (line, started) = (line_of(&step), Instant::now());
+        let line = line_of(&step);
+        let started = Instant::now();
         let output = step.output().with_context(|| format!("cannot start `{line}`"))?;
         if output.status.success() {
             println!("    passed in {:.1?}: {line}", started.elapsed());

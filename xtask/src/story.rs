@@ -192,7 +192,8 @@ impl Compose {
 
     /// Starts a container that takes the freed address.
     fn take_address(&self) -> Result<()> {
-        let (name, network) = (self.squatter(), format!("{}_cluster", self.project));
+        let name = self.squatter();
+        let network = format!("{}_cluster", self.project);
         let mut docker = Command::new("docker");
         docker.args(["run", "--detach", "--name", &name, "--network", &network, "--entrypoint=sleep"]);
         succeeds_quietly(docker.args([&self.image(), "600"]))

@@ -252,7 +252,8 @@ fn run_cargo_commands(options: &Options, runner: &Runner) {
         let mut job = cargo_job("doc tests", Kind::DocTests, "test --workspace --doc --no-fail-fast");
         job.command.args(options.tier.build_arguments());
         // Some examples start real nodes.
-        (job.is_background, job.may_retry) = (false, true);
+        job.is_background = false;
+        job.may_retry = true;
         runner.run(job);
     }
     for (name, arguments) in CARGO_CHECKS {

@@ -85,9 +85,11 @@ impl Foca {
             dst: Id::from(Member::ourselves()),
             message: Message::Gossip,
         };
-        let (mut head, mut packets) = (Vec::new(), Vec::new());
+        let mut head = Vec::new();
+        let mut packets = Vec::new();
         PostcardCodec.encode_header(&header, &mut head).unwrap();
-        let (mut count, mut body) = (0_u16, Vec::new());
+        let mut count = 0_u16;
+        let mut body = Vec::new();
         for member in Member::first(KNOWN) {
             let mut update = Vec::new();
             encode(member, self.incarnation, &mut update);
@@ -165,7 +167,8 @@ impl Bed {
         let config = Config::new_lan(NonZeroU32::new(KNOWN as u32).unwrap());
         let id = Id::from(Member::ourselves());
         let node = Node::new(id, config, StdRng::seed_from_u64(1), PostcardCodec);
-        let (timers, due) = (BinaryHeap::new(), BTreeMap::new());
+        let timers = BinaryHeap::new();
+        let due = BTreeMap::new();
         Self { node, runtime: AccumulatingRuntime::new(), now: Duration::ZERO, timers, due, next: 0 }
     }
 

@@ -82,7 +82,8 @@ impl Peer for Memberlist {
             .encode()
             .map(|packet| packet.unwrap().into_bytes())
             .collect();
-        let (count, from) = (packets.len(), crowd[0].addr);
+        let count = packets.len();
+        let from = crowd[0].addr;
         let mut watch = Watch::default();
         watch.time(|| {
             for packet in packets {

@@ -76,7 +76,8 @@ impl Peer for Thane {
 
     fn apply_packets(&mut self) -> Option<(Duration, usize)> {
         let packets = self.packets();
-        let (count, now) = (packets.len(), self.bed.now);
+        let count = packets.len();
+        let now = self.bed.now;
         let mut watch = Watch::default();
         watch.time(|| {
             for packet in packets {

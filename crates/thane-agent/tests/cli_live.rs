@@ -62,7 +62,8 @@ impl Cluster {
         });
         let mut processes: Vec<Reaped> = processes.collect();
         let alpha_said = Arc::new(Mutex::new(String::new()));
-        let (stdout, said) = (processes[0].0.stdout.take().unwrap(), Arc::clone(&alpha_said));
+        let stdout = processes[0].0.stdout.take().unwrap();
+        let said = Arc::clone(&alpha_said);
         std::thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
                 *said.lock().unwrap() += &(line + "\n");
@@ -293,7 +294,8 @@ fn odd_calls_end_as_recorded(cluster: &Cluster, states: &BTreeMap<String, Golden
     let odd = ["tags", "-set", "p=x|y", "-set", "q= sp ", "-set", "a=2", "-set", "e="];
     assert_eq!(cluster.alpha(&odd).exit_code, Some(0));
     let golden = &states["members_pipe_in_tag"];
-    let (found, recorded) = (cluster.ask(golden).stdout, cluster.here(&golden.stdout));
+    let found = cluster.ask(golden).stdout;
+    let recorded = cluster.here(&golden.stdout);
     assert_eq!(rows(&found), rows(&recorded.replace("x  y", "x|y")));
     assert_eq!(
         cluster.alpha(&["tags", "-delete=p", "-delete=q", "-delete=a", "-delete=e"]).exit_code,

@@ -174,7 +174,8 @@ fn a_subcommand_reports_arguments_that_it_does_not_use() {
     let (_held, unreachable) = closed_address();
     let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), unreachable)]);
     for [group, name] in [["kv", "status"], ["order", "status"], ["topics", "list"]] {
-        let (plain, extra) = (thane(&[group, name], &env), thane(&[group, name, "extra"], &env));
+        let plain = thane(&[group, name], &env);
+        let extra = thane(&[group, name, "extra"], &env);
         assert_eq!(
             extra.stderr,
             format!("Not used: extra; this command takes no arguments.\n{}", plain.stderr)

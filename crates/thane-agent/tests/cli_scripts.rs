@@ -20,7 +20,8 @@ type Log = Arc<Mutex<Vec<String>>>;
 /// A mock agent that accepts every publish and put. `reply` is called with the first item of each request, and may
 /// reject the request or close the connection.
 fn taking(reply: impl Fn(&str) -> Option<Reply> + Send + Sync + 'static) -> (String, Log) {
-    let (log, reply) = (Log::default(), Arc::new(reply));
+    let log = Log::default();
+    let reply = Arc::new(reply);
     let taken = Arc::clone(&log);
     let address = agent("", move |seq, request| {
         let (given, body) = match request {
@@ -209,7 +210,8 @@ fn lines_that_were_not_sent_are_named() {
 fn a_cursor_file_serves_at_agents_of_both_versions() {
     let folder = std::env::temp_dir().join(format!("thane-cursor-{}", std::process::id()));
     std::fs::create_dir_all(&folder).unwrap();
-    let (file, vector) = (folder.join("c"), folder.join("c.read"));
+    let file = folder.join("c");
+    let vector = folder.join("c.read");
     std::fs::write(&file, "v1.7.3.9\n").unwrap();
     std::fs::write(&vector, "v2.7.3.9_o0_1f.4\n").unwrap();
     let log = Log::default();

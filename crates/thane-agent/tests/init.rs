@@ -50,7 +50,8 @@ impl Directory {
 
     /// Checks that `init` fails with this text, and changes nothing.
     fn refuses(&self, flags: &[&str], text: &str) {
-        let (before, answer) = (self.files(), self.init(flags));
+        let before = self.files();
+        let answer = self.init(flags);
         assert!(answer.exit_code == Some(1) && answer.stderr.contains(text), "{flags:?}: {answer:?}");
         assert_eq!(self.files(), before, "{flags:?}");
     }

@@ -46,8 +46,8 @@ fn start_with_identity(data: &std::path::Path) -> Reaped {
     std::fs::create_dir_all(data).unwrap();
     std::fs::write(&file, token.to_secret_text()).unwrap();
     let trusted = format!("-operator-public-keys={}", operator.public_key());
-    let (data, token) =
-        (format!("-data-dir={}", data.display()), format!("-join-token-file={}", file.display()));
+    let data = format!("-data-dir={}", data.display());
+    let token = format!("-join-token-file={}", file.display());
     start("c", "127.0.0.3", &["-cell=eu", "-identity=required", &trusted, &data, &token])
 }
 

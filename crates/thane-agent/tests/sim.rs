@@ -59,7 +59,8 @@ fn a_run_prints_its_seed_first_and_last_and_is_reproducible() {
 #[test]
 fn files_reports_and_several_seeds() {
     let folder = Folder::new("files");
-    let (setup, page) = (folder.file("cluster.toml"), folder.file("report.html"));
+    let setup = folder.file("cluster.toml");
+    let page = folder.file("report.html");
     std::fs::write(
         &setup,
         "nodes = 6\nduration = \"30s\"\nfaults = [\"crash 1 at 2s\"]\n[settings]\nsuspicion_mult = 3\n",
@@ -86,7 +87,8 @@ fn files_reports_and_several_seeds() {
 #[test]
 fn a_matrix_next_to_the_scenario_is_found_from_any_directory() {
     let folder = Folder::new("beside");
-    let (setup, matrix) = (folder.file("far.toml"), folder.file("rtt.csv"));
+    let setup = folder.file("far.toml");
+    let matrix = folder.file("rtt.csv");
     std::fs::write(&setup, "nodes = 4\nduration = \"1s\"\n[network]\nmatrix = \"rtt.csv\"\n").unwrap();
     // The format that Excel saves in a German locale, in the Windows code page.
     let table = b"\xd6lprinz;K\xf6ln;Z\xfcrich\r\nK\xf6ln;0;12,5\r\nZ\xfcrich;12,5;0\r\n";

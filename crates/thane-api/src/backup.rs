@@ -135,8 +135,10 @@ impl Backup {
 
     /// Prepares the file. This reads all of the data once, so it should not run on an async thread.
     pub fn into_file(self) -> Result<BackupFile, Error> {
-        let (index, manifest) = (self.revision(), self.manifest.clone());
-        let (header, records) = (records::header(index), records::of(self));
+        let index = self.revision();
+        let manifest = self.manifest.clone();
+        let header = records::header(index);
+        let records = records::of(self);
         let size =
             header.len() as u64 + records.iter().map(|record| record.framed().len() as u64).sum::<u64>();
         if size > BYTES_MAX {

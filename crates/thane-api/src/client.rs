@@ -123,7 +123,8 @@ impl Client {
         let stream = dial::dial(address, CONNECT_TIMEOUT).map_err(ConnectError::Dial)?;
         let prepared = stream.set_write_timeout(Some(WRITE_TIMEOUT));
         prepared.map_err(|error| ConnectError::Lost(RpcError::io(&error)))?;
-        let (decoder, pending) = (ResponseDecoder::new(), VecDeque::new());
+        let decoder = ResponseDecoder::new();
+        let pending = VecDeque::new();
         let login_offer = LoginOffer::default();
         let mut client = Self { stream, decoder, seq: 0, pending, answer_timeout, cell: None, login_offer };
         client.greet(token).map_err(|error| match error {

@@ -75,7 +75,8 @@ fn aws(arguments: &mut Arguments) -> Result<CommandLine, NoEquivalent> {
         Some("public_v6") => "NetworkInterfaces[].Ipv6Addresses[].Ipv6Address",
         Some(_) => return Err(NoEquivalent::Argument("addr_type".to_owned())),
     };
-    let (key, value) = (arguments.required("tag_key")?, arguments.required("tag_value")?);
+    let key = arguments.required("tag_key")?;
+    let value = arguments.required("tag_value")?;
     let command = CommandLine::new("aws ec2 describe-instances")
         .optional("--region", arguments.optional("region"))
         .optional("--endpoint-url", arguments.optional("endpoint"));
@@ -153,10 +154,12 @@ struct Arguments(BTreeMap<String, String>);
 impl Arguments {
     /// Parses `KEY=VALUE` pairs that are separated by spaces. A value may be in double quotes.
     fn parse(seed: &str) -> Option<Self> {
-        let (mut pairs, mut rest) = (BTreeMap::new(), seed.trim());
+        let mut pairs = BTreeMap::new();
+        let mut rest = seed.trim();
         while !rest.is_empty() {
             let (key, after) = rest.split_once('=')?;
-            let (key, after) = (key.trim_end(), after.trim_start());
+            let key = key.trim_end();
+            let after = after.trim_start();
             // Anything else may be part of a credential, and must not appear in a message.
             if !key.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_') {
                 return None;

@@ -175,7 +175,8 @@ impl Places {
             group.filter(|group| group.members.len() == 1).map(|group| &group.members[0])
         };
         let own_trip = |a: usize, b: usize| {
-            let (from, to) = (alone(a)?, alone(b)?);
+            let from = alone(a)?;
+            let to = alone(b)?;
             if **from == *own { self.spot(to).ms } else { self.spot(from).ms.filter(|_| **to == *own) }
         };
         let trip = |a: usize, b: usize| match (middles[a], middles[b]) {

@@ -41,7 +41,8 @@ pub fn parse(shown: &str, text: &str) -> Result<PolicyFile, Vec<String>> {
         shown_notes.map(|(at, message)| format!("{}: {message}", place(shown, text, at))).collect()
     };
     if reader.errors.is_empty() {
-        let (rules, has_tenancies) = (reader.effective_rules(), reader.has_tenancies);
+        let rules = reader.effective_rules();
+        let has_tenancies = reader.has_tenancies;
         Ok(PolicyFile { rules, has_tenancies, warnings: located(reader.warnings) })
     } else {
         Err(located(reader.errors))
@@ -52,7 +53,8 @@ pub fn parse(shown: &str, text: &str) -> Result<PolicyFile, Vec<String>> {
 pub fn render(rules: &Rules) -> String {
     let mut text = String::new();
     for Rule { kind, scope, name, grant } in rules.iter() {
-        let (suffix, grant) = (if *scope == Scope::Prefix { PREFIX } else { "" }, grant.word());
+        let suffix = if *scope == Scope::Prefix { PREFIX } else { "" };
+        let grant = grant.word();
         _ = if kind.is_named() {
             writeln!(text, "{kind}{suffix} \"{}\" {{ policy = \"{grant}\" }}", escaped(name))
         } else {
@@ -218,7 +220,8 @@ impl Reader {
     }
 
     fn named_rule(&mut self, kind: Kind, scope: Scope, named: &Entry, expected: &str) {
-        let (errors_before, mut grant) = (self.errors.len(), None);
+        let errors_before = self.errors.len();
+        let mut grant = None;
         for field in self.entries(&named.tree, expected) {
             match &*field.name.to_ascii_lowercase() {
                 "policy" => grant = self.grant(&field.tree).max(grant),

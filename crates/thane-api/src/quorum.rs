@@ -43,7 +43,10 @@ impl Outlook {
     }
 
     fn of_group(voters: &[OrderVoter], group: u64) -> Self {
-        let (mut all, mut there, mut cut, mut has_leader) = (0, 0, 0, false);
+        let mut all = 0;
+        let mut there = 0;
+        let mut cut = 0;
+        let mut has_leader = false;
         for voter in voters.iter().filter(|voter| voter.group == group) {
             let has_problem = !voter.problem.is_empty();
             has_leader |= voter.state == VoterState::Leads;

@@ -67,7 +67,8 @@ fn save_flags() -> FlagSet {
 }
 
 fn save(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let (name, format) = (file_name(parsed)?, Format::of(parsed)?);
+    let name = file_name(parsed)?;
+    let format = Format::of(parsed)?;
     if name == STANDARD {
         if io::stdout().is_terminal() {
             return Err(Failure::with_hint(
@@ -105,8 +106,8 @@ fn save(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 fn download(parsed: &Parsed, mut write: impl FnMut(&[u8]) -> Result<(), Failure>) -> Result<(), Failure> {
     let mut client = connect(parsed)?;
-    let (request, progress) =
-        (SaveBackup { is_stale: parsed.bool("stale") }, Progress::start("Taking a backup"));
+    let request = SaveBackup { is_stale: parsed.bool("stale") };
+    let progress = Progress::start("Taking a backup");
     loop {
         let part = client.call(&request).map_err(|error| failed("saving the backup", &error))?;
         write(&part.data)?;
@@ -128,7 +129,8 @@ fn inspect_flags() -> FlagSet {
 }
 
 fn inspect(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let (name, format) = (file_name(parsed)?, Format::of(parsed)?);
+    let name = file_name(parsed)?;
+    let format = Format::of(parsed)?;
     report::summary(&verify(name, open(name)?)?, format, output)
 }
 
@@ -163,7 +165,8 @@ fn restore_flags() -> FlagSet {
 }
 
 fn restore(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let (name, format) = (file_name(parsed)?, Format::of(parsed)?);
+    let name = file_name(parsed)?;
+    let format = Format::of(parsed)?;
     let request = RestoreBackup {
         only: parsed.list("only").iter().flat_map(|names| names.split(',')).map(str::to_owned).collect(),
         above: parsed
@@ -171,7 +174,8 @@ fn restore(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             .try_into()
             .map_err(|_negative| Failure::Usage("-above must not be negative."))?,
     };
-    let (file, mut client) = (open(name)?, connect(parsed)?);
+    let file = open(name)?;
+    let mut client = connect(parsed)?;
     let progress = Progress::start("Uploading the backup");
     upload(name, file, &mut client, &progress)?;
     progress.note("Verifying the backup");

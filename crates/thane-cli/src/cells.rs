@@ -30,7 +30,8 @@ pub fn flags() -> FlagSet {
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let (format, progress) = (Format::of(parsed)?, Progress::start("querying the cells"));
+    let format = Format::of(parsed)?;
+    let progress = Progress::start("querying the cells");
     let cells = call(parsed, "listing the cells", &ListCells { pings: !parsed.bool("cached") })?;
     drop(progress);
     let fleet = Fleet::of(&cells);

@@ -86,7 +86,8 @@ impl<'a> Entry<'a> {
     fn of(check: &'a CheckEntry) -> Self {
         let CheckEntry { id, name, notes, kind, node, service, service_id, health, output } = check;
         let given = |text: &'a str| Some(text).filter(|text| !text.is_empty());
-        let (service, service_id) = (given(service), given(service_id));
+        let service = given(service);
+        let service_id = given(service_id);
         Self { health, node, service, service_id, id, name, kind, notes, output }
     }
 }

@@ -75,7 +75,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     // Most clusters have no voters, and older agents do not support them.
     let voters = client.call(&OrderStatus).unwrap_or_default();
-    let (mut peers, mut silent) = (Vec::new(), Vec::new());
+    let mut peers = Vec::new();
+    let mut silent = Vec::new();
     for address in parsed.list("peer-rpc") {
         progress.note(&format!("querying {address}..."));
         match connect_to(address, parsed).and_then(|mut client| view(address, &mut client)) {

@@ -31,7 +31,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             ));
         }
     };
-    let (format, coalesce) = (Format::of(parsed)?, parsed.bool("coalesce"));
+    let format = Format::of(parsed)?;
+    let coalesce = parsed.bool("coalesce");
     let text = match format {
         Format::Text => format!("Event '{name}' dispatched! Coalescing enabled: {coalesce}"),
         Format::Json => as_json(&SentEvent { event: name, coalesce })?,

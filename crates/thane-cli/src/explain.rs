@@ -68,11 +68,14 @@ fn as_text(why: &Explanation, zone: &TimeZone, width: usize) -> String {
         ("alive", "suspect") => "suspect",
         (status, _) => status,
     };
-    let (name, addr, agent) = (&why.name, &why.addr, &why.agent);
+    let name = &why.name;
+    let addr = &why.addr;
+    let agent = &why.agent;
     let since = format!("since {} ({} ago)", clock(why.since_ns), ago(why.since_ns, why.now_ns));
     let mut lines = vec![wrap(&format!("{name} ({addr}): {state} {since}, according to {agent}."), width, 0)];
     if !why.network.is_empty() {
-        let (at, network) = (&why.reached_at, &why.network);
+        let at = &why.reached_at;
+        let network = &why.network;
         lines.push(wrap(&format!("{agent} reaches it at {at}, on network {network}."), width, 0));
     }
     if let Some(at) = why.unreachable_since_ns() {
@@ -99,7 +102,8 @@ fn as_text(why: &Explanation, zone: &TimeZone, width: usize) -> String {
         .map(|record| [clock(record.at_ns), format!("{} ago", ago(record.at_ns, why.now_ns))])
         .collect();
     let longest = |column: usize| times.iter().map(|row| row[column].len()).max().unwrap_or(0);
-    let (at_width, ago_width) = (longest(0), longest(1));
+    let at_width = longest(0);
+    let ago_width = longest(1);
     for (record, [at, ago]) in why.evidence.iter().zip(&times) {
         let head = format!("{at:>at_width$}  {ago:>ago_width$}  {:<7}  ", record.state);
         lines.push(wrap(&format!("{head}{}.", sentence(record)), width, head.chars().count()));

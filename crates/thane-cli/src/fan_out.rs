@@ -62,11 +62,13 @@ pub(super) fn each(
             call(parsed, "listing the cells", &ListCells::default())?.into_iter().map(|it| it.name).collect()
         }
     };
-    let (mut report, next) = (Report::default(), AtomicUsize::new(0));
+    let mut report = Report::default();
+    let next = AtomicUsize::new(0);
     let (tell, results) = mpsc::channel();
     thread::scope(|threads| {
         for tell in std::iter::repeat_n(tell, cells.len().min(PARALLEL_MAX)) {
-            let (cells, next) = (&cells, &next);
+            let cells = &cells;
+            let next = &next;
             threads.spawn(move || {
                 while let Some(cell) = cells.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let ran = Output::capture(|output| run(&parsed.with_string("cell", cell), output));
@@ -117,8 +119,10 @@ pub(super) fn gather(
     request: &Request,
     mut take: impl FnMut(Vec<(String, Remote)>, &mut Report) -> Result<(), Failure>,
 ) -> Result<Report, Failure> {
-    let (mut report, progress) = (Report::default(), Progress::start("waiting for the cells"));
-    let (mut client, (tell, answers)) = (connect(parsed)?, mpsc::channel());
+    let mut report = Report::default();
+    let progress = Progress::start("waiting for the cells");
+    let mut client = connect(parsed)?;
+    let (tell, answers) = mpsc::channel();
     let asked = thread::scope(|threads| {
         let asking =
             threads.spawn(move || client.ask_cells(request, |cell, answer| _ = tell.send((cell, answer))));
@@ -213,7 +217,9 @@ impl Report {
 
     /// Lists the cells in which the command failed on standard error.
     pub(super) fn verdict(self, parsed: &Parsed) -> Result<(), Failure> {
-        let (asked, mut missed, mut remedy) = (self.results.len(), Vec::new(), None);
+        let asked = self.results.len();
+        let mut missed = Vec::new();
+        let mut remedy = None;
         for (name, result) in self.results {
             match result {
                 Ok(()) => {}

@@ -24,7 +24,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let [name] = parsed.args() else {
         return Err(Failure::Usage("A node name must be specified to force leave."));
     };
-    let (format, prune) = (Format::of(parsed)?, parsed.bool("prune"));
+    let format = Format::of(parsed)?;
+    let prune = parsed.bool("prune");
     let mut client = connect(parsed)?;
     let progress = Progress::start("waiting for the broadcast");
     // Check this first, because the forced leave may remove the member from the list.

@@ -75,7 +75,8 @@ fn token(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let grant = grant.short_lived(parsed.bool("short-lived"));
     let token = read_key(parsed)?.join_token(&grant, SystemTime::now()).map_err(failed)?;
     token.to_secret_text().lines().try_for_each(|line| output.line(line))?;
-    let (id, role) = (format_key(&token.id()), grant.role());
+    let id = format_key(&token.id());
+    let role = grant.role();
     complain(&for_terminal(&format!("Created token {id} for '{names}' with the role {role}.\n")));
     Ok(())
 }

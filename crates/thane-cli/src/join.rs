@@ -39,7 +39,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         .join(parsed.args(), parsed.bool("replay"))
         .map_err(|error| failed("joining the cluster", &error))?;
     drop(progress);
-    let (asked, contacted) = (parsed.args().len(), i64::from(contacted));
+    let asked = parsed.args().len();
+    let contacted = i64::from(contacted);
     let text = match format {
         Format::Text => format!("Successfully joined cluster by contacting {contacted} nodes."),
         Format::Json => as_json(&Joined { asked, contacted })?,

@@ -109,7 +109,8 @@ fn get_flags() -> FlagSet {
 }
 
 fn get(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let (key, format) = (the_key(parsed)?, Format::of(parsed)?);
+    let key = the_key(parsed)?;
+    let format = Format::of(parsed)?;
     let mut keys = Keys::connect(parsed, "reading the key")?;
     let found = keys.get(key).map_err(|error| failed("reading the key", &error))?;
     warn_if_stale(&keys.client);
@@ -166,7 +167,8 @@ fn put_flags() -> FlagSet {
 
 fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     let [key, rest @ ..] = parsed.args() else { return Err(Failure::Usage("Expected a key and a value.")) };
-    let (field, element) = (parsed.string("field"), parsed.string("element"));
+    let field = parsed.string("field");
+    let element = parsed.string("element");
     let file = parsed.string("file");
     let value = match rest {
         [] if parsed.is_set("file") && element.is_empty() => {
@@ -300,7 +302,8 @@ fn delete_flags() -> FlagSet {
 
 fn delete(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     let key = the_key(parsed)?.to_owned();
-    let (field, element) = (parsed.string("field"), parsed.string("element"));
+    let field = parsed.string("field");
+    let element = parsed.string("element");
     let (action, name) =
         part(field, element, [EditAction::Delete, EditAction::RemoveField, EditAction::Remove])?;
     let mut edit = KeyEdit { name: name.to_owned(), ..KeyEdit::new(&key, action) };
@@ -340,7 +343,8 @@ fn list_flags() -> FlagSet {
 }
 
 fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let (prefix, format) = (the_prefix(parsed)?, Format::of(parsed)?);
+    let prefix = the_prefix(parsed)?;
+    let format = Format::of(parsed)?;
     let mut rows = Vec::new();
     let mut documents = Vec::new();
     for_each_page(&mut Keys::connect(parsed, "reading keys")?, prefix, |entries: &[KeyEntry]| {
@@ -401,10 +405,12 @@ fn watch_flags() -> FlagSet {
 }
 
 fn watch(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let (prefix, format) = (the_prefix(parsed)?, Format::of(parsed)?);
+    let prefix = the_prefix(parsed)?;
+    let format = Format::of(parsed)?;
     let mut keys = Keys::connect(parsed, "watching keys")?;
     when_interrupted(Exit::Success, None);
-    let (mut number, mut is_shown) = (0, !parsed.bool("only-changes"));
+    let mut number = 0;
+    let mut is_shown = !parsed.bool("only-changes");
     loop {
         let KeyUpdates { watch, updates } =
             keys.watch(prefix, number).map_err(|error| failed("watching keys", &error))?;

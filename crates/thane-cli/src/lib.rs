@@ -272,7 +272,8 @@ impl Command {
 
 /// Formats a warning about arguments that the command does not use. Serf ignores them silently.
 fn unused(flags: &FlagSet, words: &[String]) -> String {
-    let (first, name) = (&words[0], flags.command());
+    let first = &words[0];
+    let name = flags.command();
     let (list, hint) = (
         words.join(" "),
         match name {

@@ -131,7 +131,8 @@ struct Lock<'a> {
 impl Lock<'_> {
     /// Waits for the lock, and returns its fencing token. On a timeout or a signal, the process exits.
     fn acquire(&mut self, parsed: &Parsed) -> Result<u64, Failure> {
-        let (name, mut is_outage_reported) = (for_terminal(self.name), false);
+        let name = for_terminal(self.name);
+        let mut is_outage_reported = false;
         let outcome = loop {
             if let Some(outcome) = self.claim.poll_outcome(lease_time()) {
                 break outcome;
@@ -171,7 +172,8 @@ impl Lock<'_> {
 
     /// Keeps the lock until the job has ended, and stops the job if the lock is lost.
     fn supervise(&mut self, mut job: Job) -> ExitStatus {
-        let (mut is_lost, mut limit) = (false, None);
+        let mut is_lost = false;
+        let mut limit = None;
         loop {
             let now = lease_time();
             if let Some(until) =
@@ -245,7 +247,8 @@ impl Lock<'_> {
 /// pipe or a paused terminal.
 fn report(text: &str) {
     const WAIT_MAX: Duration = Duration::from_millis(50);
-    let (text, (done, printed)) = (text.to_owned(), mpsc::channel());
+    let text = text.to_owned();
+    let (done, printed) = mpsc::channel();
     let print = move || {
         complain(&text);
         _ = done.send(());

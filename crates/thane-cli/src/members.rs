@@ -79,8 +79,8 @@ fn of_cells(
     MemberFilter { name, status, tags }: MemberFilter,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    let (format, request) =
-        (Format::of(parsed)?, Request::MembersFiltered { tags: Some(tags), status, name });
+    let format = Format::of(parsed)?;
+    let request = Request::MembersFiltered { tags: Some(tags), status, name };
     let mut cells = BTreeMap::new();
     let report = fan_out::gather(parsed, "retrieving members", &request, |responses, _| {
         for (cell, answer) in responses {

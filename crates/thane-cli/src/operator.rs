@@ -83,7 +83,8 @@ fn resign_flags() -> FlagSet {
 fn resign(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     const WHAT: &str = "signing the records";
     let change = SignedChange::begin(parsed, WHAT)?;
-    let (known, own) = (&change.known, change.key.public_key());
+    let known = &change.known;
+    let own = change.key.public_key();
     let signed = change.key.resign(known).map_err(|error| Failure::new(format!("Error {WHAT}: {error}")))?;
     let of_others = known.records().iter().filter(|record| OperatorPublicKey(*record.signer()) != own);
     let (in_effect, void): (Vec<_>, Vec<_>) = of_others.partition(|record| known.is_in_effect(record));

@@ -38,7 +38,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             ));
         }
     };
-    let (topic, format) = (parsed.args()[0].as_str(), Format::of(parsed)?);
+    let topic = parsed.args()[0].as_str();
+    let format = Format::of(parsed)?;
     let mut client = connect(parsed)?;
     let (first, count, doubt) = if payload == b"-" {
         Feed::new(parsed, topic, client).run()?

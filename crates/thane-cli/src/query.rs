@@ -56,7 +56,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             "The default is 0, which disables relaying.",
         )
     })?;
-    let (first, quorum) = (count(parsed, "first")?, count(parsed, "quorum")?);
+    let first = count(parsed, "first")?;
+    let quorum = count(parsed, "quorum")?;
     let mut client = connect(parsed)?;
     let is_json = match parsed.string("format") {
         "text" => false,
@@ -163,7 +164,8 @@ impl Answers {
                 }
                 _ => {}
             }
-            let (acks, responses) = (self.acks.len(), self.responses.len());
+            let acks = self.acks.len();
+            let responses = self.responses.len();
             progress.note(&format!("{acks} acks, {responses} responses, waiting for more"));
         }
         Ok(())

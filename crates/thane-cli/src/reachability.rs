@@ -67,7 +67,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     test.collect(&mut client, start, is_verbose.then_some(&mut *output))?;
     let took = start.elapsed();
     if is_verbose {
-        let (query, last) = (took.as_secs_f64(), test.last.as_secs_f64());
+        let query = took.as_secs_f64();
+        let last = test.last.as_secs_f64();
         output.line(&format!("Query time: {query:.2} sec, time to last response: {last:.2} sec"))?;
     }
     match format {
@@ -121,7 +122,8 @@ impl Test {
             if self.may_end_early && deadline.is_none() && self.live.is_subset(&self.acks) {
                 deadline = Some(Instant::now() + GRACE);
             }
-            let (acks, live) = (self.acks.len(), self.live.len());
+            let acks = self.acks.len();
+            let live = self.live.len();
             progress.note(&format!("{acks} of {live} live members have responded, waiting for more"));
         }
     }
@@ -144,7 +146,8 @@ impl Test {
             )?;
         }
         let list = |names: &[&str]| names.iter().flat_map(|name| ["\t", name, "\n"]).collect::<String>();
-        let (missing, unexpected) = (self.missing(), self.unexpected());
+        let missing = self.missing();
+        let unexpected = self.unexpected();
         if !missing.is_empty() {
             output.line(&format!(
                 "Received less acks than live nodes! Missing acks from:\n{}This could mean Serf gossip packets are \

@@ -126,7 +126,8 @@ impl SignedChange {
 
     /// Warns if the operator key may be about to be replaced.
     fn warn_of_other_key(&self) {
-        let (known, own) = (&self.known, self.key.public_key());
+        let known = &self.known;
+        let own = self.key.public_key();
         let is_of_other_key =
             |record: &Record| known.trusts(record) && OperatorPublicKey(*record.signer()) != own;
         if known.keys().contains(&own) && known.records().iter().any(is_of_other_key) {
@@ -147,7 +148,9 @@ impl SignedChange {
         if self.known.keys().len() < 2 || !self.known.keys().contains(&own) {
             return Ok(());
         }
-        let (own, ignored, mut lagging) = (own.to_string(), parsed.list("ignore-member"), Vec::new());
+        let own = own.to_string();
+        let ignored = parsed.list("ignore-member");
+        let mut lagging = Vec::new();
         for diagnosis in diagnoses(&mut self.connect(parsed)?) {
             let Diagnosis { operator_keys, survey, .. } = match diagnosis {
                 Ok(stats) => Diagnosis::from_wire(stats),
@@ -195,7 +198,8 @@ impl SignedChange {
                 self.client.call(&SubmitOperatorRecords { records }).map_err(|error| failed(what, &error))?;
             total.outdated += done.outdated;
             total.missed_cells.extend(done.missed_cells);
-            (total.is_durable, total.failed_members) = (done.is_durable, done.failed_members);
+            total.is_durable = done.is_durable;
+            total.failed_members = done.failed_members;
         }
         if total.outdated > 0 {
             return Err(Failure::with_hint(
@@ -231,7 +235,8 @@ fn diagnoses(client: &mut Client) -> Vec<Result<Stats, RpcError>> {
         Some(ResponseBody::Diagnosis(stats)) => Ok(stats),
         _ => Err(RpcError::Unexpected),
     };
-    let (request, mut all) = (Request::Diagnose, Vec::new());
+    let request = Request::Diagnose;
+    let mut all = Vec::new();
     match client.ask_cells(&request, |_cell, remote| all.push(remote.and_then(decode))) {
         Ok(()) => all,
         Err(error) => vec![own, Err(error)],
@@ -251,7 +256,8 @@ fn fetch_pages<C: RpcCommand<Answer = OperatorRecordPage>>(
     let invalid = |reason: &dyn std::fmt::Display| {
         Failure::new(format!("Error {what}: the agent sent an invalid operator record or key: {reason}"))
     };
-    let (mut records, mut from) = (BTreeMap::new(), 0);
+    let mut records = BTreeMap::new();
+    let mut from = 0;
     loop {
         let page = client.call(&request(from)).map_err(|error| failed(what, &error))?;
         for encoded in &page.records {

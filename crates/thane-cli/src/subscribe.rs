@@ -63,7 +63,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut client = if reconnects { None } else { Some(connect(parsed)?) };
     let mut is_waiting = false;
     when_interrupted(Exit::Success, None);
-    let (mut shown, mut last) = (0, Instant::now());
+    let mut shown = 0;
+    let mut last = Instant::now();
     let shows_portable = parsed.bool("portable");
     let is_portable = shows_portable || file.is_some() || reconnects;
     let ends = parsed.bool("until-now");

@@ -113,7 +113,8 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     let setting = |topic: &Topic, name: &str| topic.settings.get(name).cloned().unwrap_or_default();
     let row = |topic: &Topic| {
-        let (order, token) = (setting(topic, "order"), setting(topic, "token"));
+        let order = setting(topic, "order");
+        let token = setting(topic, "token");
         let messages = format!("{} messages", topic.messages);
         [topic.name.clone(), format!("order={order}"), format!("token={token}"), messages]
     };
@@ -131,7 +132,8 @@ fn show_flags() -> FlagSet {
 }
 
 fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let (name, format) = (the_name(parsed)?, Format::of(parsed)?);
+    let name = the_name(parsed)?;
+    let format = Format::of(parsed)?;
     let topics = call(parsed, "listing topics", &ListTopics)?;
     let Some(topic) = topics.iter().find(|topic| topic.name == name) else {
         return Err(Failure::with_hint(

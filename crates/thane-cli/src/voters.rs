@@ -210,7 +210,8 @@ pub(super) fn recover_flags() -> FlagSet {
 
 pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let [folder] = parsed.args() else { return Err(Failure::Usage("Expected the -data-dir of one agent.")) };
-    let (name, only_looks) = (parsed.string("node"), parsed.bool("look"));
+    let name = parsed.string("node");
+    let only_looks = parsed.bool("look");
     if name.is_empty() && !only_looks {
         return Err(Failure::Usage("-node is required: give the agent's node name."));
     }

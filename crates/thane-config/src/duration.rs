@@ -73,8 +73,10 @@ pub fn parse_unsigned(text: &str) -> Result<Duration, DurationError> {
 /// assert_eq!(duration::format(-1_500), "-1.5µs");
 /// ```
 pub fn format(nanos: i64) -> String {
-    let (sign, nanos) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs());
-    let (minutes, rest) = (nanos / 60_000_000_000, nanos % 60_000_000_000);
+    let sign = if nanos < 0 { "-" } else { "" };
+    let nanos = nanos.unsigned_abs();
+    let minutes = nanos / 60_000_000_000;
+    let rest = nanos % 60_000_000_000;
     match (minutes, rest) {
         (0, 0) => "0s".to_owned(),
         (0, ..1_000) => format!("{sign}{rest}ns"),
@@ -89,7 +91,8 @@ pub fn format(nanos: i64) -> String {
 /// Formats `value` / 10^`places` without trailing zeros.
 fn decimal(value: u64, places: u32) -> String {
     let unit = 10_u64.pow(places);
-    let (whole, fraction) = (value / unit, value % unit);
+    let whole = value / unit;
+    let fraction = value % unit;
     if fraction == 0 {
         return whole.to_string();
     }

@@ -198,7 +198,9 @@ mod tests {
         let summary = |cell: &str, contact: &str| {
             (cell.to_owned(), Summary::parse(format!("v1 live=9 failed=0\n{contact}").as_bytes()).unwrap())
         };
-        let (own, namesake, peer) = ("10.0.0.1:7946 web", "10.0.0.2:7946 web", "10.0.0.3:7946 db");
+        let own = "10.0.0.1:7946 web";
+        let namesake = "10.0.0.2:7946 web";
+        let peer = "10.0.0.3:7946 db";
         for (name, summaries, expected) in [
             ("a contact of its cell", vec![summary("eu", own), summary("us", own)], None),
             ("no contact anywhere", vec![summary("eu", namesake), summary("us", namesake)], None),

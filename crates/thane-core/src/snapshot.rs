@@ -471,7 +471,8 @@ impl SnapshotLog {
     /// Returns the lines that are not yet in the file. After appending them, call [`SnapshotLog::appended`]. If the
     /// append fails, the next call returns them again, along with any later lines.
     pub fn to_append(&mut self) -> &[u8] {
-        let (new, old) = (self.marks, self.written);
+        let new = self.marks;
+        let old = self.written;
         // This line precedes the clock, so that a file truncated between the two does not look as if Serf wrote it. It
         // is written even with no event to record, since the file may contain events that have since been evicted.
         if new.declined > old.declined && (self.seen.take_given_up() || !self.seen.is_empty()) {

@@ -199,7 +199,8 @@ impl VivaldiClient {
     /// Checks that a coordinate could belong to a working member of the cluster.
     fn check(&self, coordinate: &Coordinate) -> Result<(), CoordinateError> {
         if !is_compatible(coordinate, &self.origin) {
-            let (theirs, ours) = (coordinate.vec.len(), self.origin.vec.len());
+            let theirs = coordinate.vec.len();
+            let ours = self.origin.vec.len();
             return Err(CoordinateError::Dimensions { theirs, ours });
         }
         if !is_valid(coordinate) {

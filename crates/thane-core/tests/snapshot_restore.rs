@@ -89,7 +89,8 @@ fn sf_465_a_join_at_the_start_does_not_decline_what_was_missed() {
     let nowhere = |peer: &Peer| Peer { name: peer.name.clone(), addr: addr("127.0.9.9:7946") };
     let alive = written.alive.iter().map(nowhere).collect();
     start_with(&mut net, 2, Restored { alive, ..written.clone() });
-    let (now, peer) = (net.now, net.addr(0));
+    let now = net.now;
+    let peer = net.addr(0);
     net.nodes[2].node.join(now, &[peer], Replay::Ignore).unwrap();
     assert!(net.run_until(ms(5_000), |net| net.all_see(3)));
     assert_eq!(user_events(&net, 2), ["missed"]);
@@ -97,7 +98,8 @@ fn sf_465_a_join_at_the_start_does_not_decline_what_was_missed() {
     // A node that left deliberately joins like a new member.
     net.down.insert(2);
     start_with(&mut net, 2, Restored { marks: written.marks, ..Restored::default() });
-    let (now, peer) = (net.now, net.addr(0));
+    let now = net.now;
+    let peer = net.addr(0);
     net.nodes[2].node.join(now, &[peer], Replay::Ignore).unwrap();
     assert!(net.run_until(ms(5_000), |net| net.all_see(3)));
     net.run(ms(60_000));
@@ -115,7 +117,8 @@ fn the_past_of_another_cluster_is_declined_also_after_a_restart() {
     net.nodes.push(Bench::seeded(lan(2), 102));
     fire(&mut net, 2, "history");
     net.run(ms(500));
-    let (now, peer) = (net.now, net.addr(2));
+    let now = net.now;
+    let peer = net.addr(2);
     let before = net.nodes[1].node.marks().event;
     net.nodes[1].node.join(now, &[peer], Replay::Ignore).unwrap();
     net.pump();
@@ -136,7 +139,8 @@ fn sf_448_events_that_overtook_others_do_not_hide_them_after_a_restart() {
         fire(&mut net, 0, name);
     }
     net.run(ms(2_000));
-    (written.marks.event, written.seen) = (3, heard_alone);
+    written.marks.event = 3;
+    written.seen = heard_alone;
     start_with(&mut net, 2, written);
     assert!(net.run_until(ms(5_000), |net| net.all_see(3)));
     net.run(ms(60_000));
@@ -182,7 +186,8 @@ fn sf_465_a_join_without_replay_does_not_cost_what_a_restarted_node_missed() {
         if !join_first {
             net.run(ms(100));
         }
-        let (now, peer) = (net.now, net.addr(0));
+        let now = net.now;
+        let peer = net.addr(0);
         net.nodes[2].node.join(now, &[peer], Replay::Ignore).unwrap();
         assert!(net.run_until(ms(5_000), |net| net.all_see(3)));
         net.run(ms(60_000));
@@ -224,7 +229,8 @@ fn a_join_within_the_same_cluster_declines_nothing() {
     net.nodes[0].node.user_event(now, "news", b"", false).unwrap();
     net.run(ms(100));
     assert_eq!(user_events(&net, 2), [""; 0]);
-    let (now, peer) = (net.now, net.addr(0));
+    let now = net.now;
+    let peer = net.addr(0);
     net.nodes[2].node.join(now, &[peer], Replay::Ignore).unwrap();
     net.run(ms(1_000));
     assert_eq!(user_events(&net, 2), ["news"]);
@@ -235,7 +241,8 @@ fn a_join_within_the_same_cluster_declines_nothing() {
 fn events_that_were_declined_once_stay_declined() {
     let mut net = Net::new([lan(0), lan(1)]);
     fire(&mut net, 0, "history");
-    let (now, peer) = (net.now, net.addr(0));
+    let now = net.now;
+    let peer = net.addr(0);
     net.nodes[1].node.join(now, &[peer], Replay::Ignore).unwrap();
     assert!(net.run_until(ms(5_000), |net| net.all_see(2)));
     assert!(user_events(&net, 1).is_empty());

@@ -42,7 +42,8 @@ fn a_peer_that_is_too_near_pushes_away() {
 #[test]
 fn impossible_round_trips_are_refused() {
     let mut client = client(3);
-    let (before, peer) = (client.coordinate().clone(), at(&[0.0, 0.0, 0.001]));
+    let before = client.coordinate().clone();
+    let peer = at(&[0.0, 0.0, 0.001]);
     for rtt in [RTT_MAX + Duration::from_nanos(1), Duration::from_secs(11), Duration::MAX] {
         let mut filter = LatencyFilter::default();
         let refused = client.update(&mut filter, &peer, rtt, &mut || 0.0).unwrap_err();

@@ -170,7 +170,8 @@ fn an_ack_carries_our_coordinate_and_a_direct_one_moves_us() {
     for _ in 0..200 {
         bench.answer(ms(80), Some(&payload(&somewhere())));
     }
-    let (own, peer) = (bench.node.coordinate().unwrap(), bench.node.cached_coordinate("peer").unwrap());
+    let own = bench.node.coordinate().unwrap();
+    let peer = bench.node.cached_coordinate("peer").unwrap();
     let estimate = vivaldi::distance(&own, &peer).unwrap();
     assert!((ms(79)..ms(81)).contains(&estimate), "after many round trips of 80 ms: {estimate:?}");
 }
@@ -180,7 +181,8 @@ fn an_ack_carries_our_coordinate_and_a_direct_one_moves_us() {
 fn payloads_and_round_trips_are_taken_as_recorded() {
     let recorded = include_str!("vectors/vivaldi/payloads.json");
     let recorded: Value = serde_json::from_str(recorded).unwrap();
-    let (mut counts, mut listed) = ([0; 4], 0);
+    let mut counts = [0; 4];
+    let mut listed = 0;
     let cases = recorded["handle"].as_array().unwrap();
     for case in cases {
         let name = case["name"].as_str().unwrap();

@@ -100,7 +100,8 @@ fn distances_both_ways() {
     let cases = recorded["cases"].as_array().unwrap();
     assert_eq!(cases.len(), 46);
     for case in cases {
-        let (a, b) = (coordinate(&case["a"]), coordinate(&case["b"]));
+        let a = coordinate(&case["a"]);
+        let b = coordinate(&case["b"]);
         let raw = raw_distance(&a, &b).unwrap();
         assert_eq!(raw.to_bits(), number(&case["raw_seconds"]).to_bits(), "{case}");
         assert_eq!(distance_nanos(&a, &b), case["distance_ns"].as_i64(), "{case}");
@@ -118,7 +119,9 @@ fn boundary_inputs_as_serf_until_it_would_be_thrown_away() {
     let mut client = client(&recorded["config"]);
     client.set(coordinate(&recorded["start"])).unwrap();
     let mut parted = false;
-    let (mut same, mut refused_by_both, mut refused_by_us) = (0, 0, Vec::new());
+    let mut same = 0;
+    let mut refused_by_both = 0;
+    let mut refused_by_us = Vec::new();
     for step in recorded["steps"].as_array().unwrap() {
         let node = step["node"].as_str().unwrap();
         let Some(rtt) = step["rtt_ns"].as_u64().map(Duration::from_nanos) else {
@@ -127,7 +130,8 @@ fn boundary_inputs_as_serf_until_it_would_be_thrown_away() {
             continue;
         };
         let mut filter = LatencyFilter::default();
-        let (before, other) = (client.coordinate().clone(), coordinate(&step["other"]));
+        let before = client.coordinate().clone();
+        let other = coordinate(&step["other"]);
         let outcome = client.update(&mut filter, &other, rtt, &mut no_chance).cloned();
         match (outcome, step["result"].is_object()) {
             (Ok(got), true) if !parted => {
@@ -152,7 +156,8 @@ fn boundary_inputs_as_serf_until_it_would_be_thrown_away() {
     }
     assert_eq!((same, refused_by_both), (6, 4));
     assert_eq!(refused_by_us, ["negheight", "negadj", "negerr", "bigerr", "far", "farther"]);
-    let (cases, same) = (recorded["steps"].as_array().unwrap().len(), same + refused_by_both);
+    let cases = recorded["steps"].as_array().unwrap().len();
+    let same = same + refused_by_both;
     eprintln!("compat: Vivaldi: boundaries | cases={cases} same={same} listed={}", cases - same);
 }
 
@@ -164,7 +169,8 @@ fn numbers_out_of_range_move_nothing() {
     for case in cases {
         let mut client = client(&recorded["config"]);
         client.set(coordinate(&recorded["start"])).unwrap();
-        let (before, other) = (client.coordinate().clone(), coordinate(&case["other"]));
+        let before = client.coordinate().clone();
+        let other = coordinate(&case["other"]);
         let rtt = Duration::from_nanos(case["rtt_ns"].as_u64().unwrap());
         let mut filter = LatencyFilter::default();
         let refused = client.update(&mut filter, &other, rtt, &mut no_chance).unwrap_err();
@@ -212,7 +218,8 @@ impl Simulation {
             if i == j {
                 continue;
             }
-            let (truth, other) = (self.truth(i, j), self.clients[j].coordinate().clone());
+            let truth = self.truth(i, j);
+            let other = self.clients[j].coordinate().clone();
             let draws = &mut self.draws;
             let mut random = || draws.next().expect("no more random numbers are drawn than were recorded");
             self.clients[i].update(&mut self.filters[i][j], &other, truth, &mut random).unwrap();
@@ -226,13 +233,16 @@ impl Simulation {
             assert_same(client.coordinate(), &coordinate(wanted), &format!("{field} of node {i}"));
             assert_eq!(client.resets(), 0, "node {i}");
         }
-        let (shape, nodes) = (&self.shape, wanted.len());
+        let shape = &self.shape;
+        let nodes = wanted.len();
         eprintln!("compat: Vivaldi: simulated {shape}, {field} | cases={nodes} same={nodes} listed=0");
     }
 
     /// Average and maximum relative error over all pairs.
     fn errors(&self) -> (f64, f64) {
-        let (mut sum, mut worst, mut pairs) = (0.0, 0.0_f64, 0);
+        let mut sum = 0.0;
+        let mut worst = 0.0_f64;
+        let mut pairs = 0;
         for i in 0..self.clients.len() {
             for j in i + 1..self.clients.len() {
                 let estimate = distance(self.clients[i].coordinate(), self.clients[j].coordinate()).unwrap();

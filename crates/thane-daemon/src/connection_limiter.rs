@@ -66,7 +66,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_oldest_silent_connection_is_evicted_and_active_connections_stay() {
-        let (mut limiter, mut tasks) = (ConnectionLimiter::new(3), JoinSet::new());
+        let mut limiter = ConnectionLimiter::new(3);
+        let mut tasks = JoinSet::new();
         let mut add = |limiter: &mut ConnectionLimiter| {
             let activity = Activity::default();
             let task = tasks.spawn(std::future::pending::<()>());

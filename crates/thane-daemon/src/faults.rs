@@ -71,7 +71,8 @@ pub(crate) fn files() -> BTreeMap<&'static str, String> {
 
 /// Records a script's failure, evicting the oldest entry if the table is full.
 pub(crate) fn script_failed(script: &str, ended: String, output: String) {
-    let (mut scripts, at) = (lock(&SCRIPTS), Instant::now());
+    let mut scripts = lock(&SCRIPTS);
+    let at = Instant::now();
     let failures = scripts.get(script).map_or(0, |before| before.failures) + 1;
     if failures == 1 && scripts.len() == SCRIPTS_MAX {
         let oldest =

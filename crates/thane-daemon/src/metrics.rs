@@ -158,7 +158,8 @@ impl Metrics {
             reading: Reading::default(),
             measurements_lost: 0,
         };
-        let (state, sources) = (Mutex::new(state), Sources::default());
+        let state = Mutex::new(state);
+        let sources = Sources::default();
         let shared = Shared { gauge_prefix, started: Instant::now(), sinks, state, sources };
         let metrics = Self { shared: Arc::new(shared) };
         if let Some(address) = config.metrics_addr.as_deref().filter(|address| !address.is_empty()) {
@@ -183,7 +184,9 @@ impl Metrics {
     /// Starts a task in `tasks` that periodically reads the library's counters.
     pub(crate) fn watch(&self, node: &Node, tasks: &mut JoinSet<()>) {
         self.report_node(node);
-        let (metrics, node, agent) = (self.clone(), node.clone(), Handle::current());
+        let metrics = self.clone();
+        let node = node.clone();
+        let agent = Handle::current();
         // Running next to the node saves an idle agent a third of its wakeups. Sinks must share the thread, or they overflow.
         let runtime = if self.shared.sinks.is_empty() { node.runtime() } else { &agent }.clone();
         let watch = async move {

@@ -171,7 +171,8 @@ async fn explain(State(page): State<Page>, Path(name): Path<String>) -> Reply {
         identity: Option<MemberEntry<'a>>,
     }
     let source = page.source();
-    let (explanation, identity) = (source.explain(name.clone()).await?, source.identity(name).await);
+    let explanation = source.explain(name.clone()).await?;
+    let identity = source.identity(name).await;
     document(&Details {
         explanation: ExplanationDocument::of(&explanation),
         identity: identity.as_ref().map(MemberEntry::of),

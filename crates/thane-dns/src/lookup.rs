@@ -243,7 +243,8 @@ impl Lookup<'_> {
 
     /// Returns the SRV records of instances in a stable order, so that load balancers do not reload.
     fn places<'i>(&self, healthy: impl Iterator<Item = &'i Instance>, aliases: usize) -> Vec<Record> {
-        let (mut places, mut targets) = (BTreeSet::new(), BTreeSet::new());
+        let mut places = BTreeSet::new();
+        let mut targets = BTreeSet::new();
         let mut records = Vec::new();
         let mut memo = HealthMemo::default();
         for instance in healthy {
@@ -456,7 +457,8 @@ fn texts(node: &Node) -> impl Iterator<Item = Record> {
         } else {
             let name = key.trim_matches(' ');
             let (before, after) = key.split_once(name).unwrap_or_default();
-            let (before, after) = (before.replace(' ', "` "), after.replace(' ', "` "));
+            let before = before.replace(' ', "` ");
+            let after = after.replace(' ', "` ");
             let name = name.replace('`', "``").replace('=', "`=");
             format!("{before}{name}{after}={}", value.replace('`', "``"))
         };

@@ -71,7 +71,9 @@ impl Query {
                 usize::from(edns.packet_bytes).clamp(PACKET_BYTES, PACKET_BYTES_MAX)
             }
         };
-        let (name, rtype, class) = (question.qname().to_name(), question.qtype(), question.qclass());
+        let name = question.qname().to_name();
+        let rtype = question.qtype();
+        let class = question.qclass();
         Ok(Self { header, name, rtype, class, edns, answer_bytes_max })
     }
 

@@ -199,7 +199,8 @@ async fn serve_packets(socket: Arc<PacketSocket>, responder: Arc<Responder>) {
                 }
                 _ if waiting.len() >= WAITING_MAX => responder.counts.dropped(Transport::Udp),
                 unfinished => {
-                    let (socket, responder) = (Arc::clone(&socket), Arc::clone(&responder));
+                    let socket = Arc::clone(&socket);
+                    let responder = Arc::clone(&responder);
                     waiting.spawn(async move {
                         let answer = responder.finish(unfinished, Origin::Client(route.client.ip())).await;
                         send(&socket, &answer, route, &responder.counts).await;

@@ -37,7 +37,9 @@ fn question(name: &str, rtype: Rtype, edns: Option<u16>) -> Vec<u8> {
 }
 
 fn service(id: &str, name: &str, address: &str, port: i64) -> Service {
-    let (id, name, address) = (id.to_owned(), name.to_owned(), address.to_owned());
+    let id = id.to_owned();
+    let name = name.to_owned();
+    let address = address.to_owned();
     Service { id, name, address, port, ..Service::default() }
 }
 
@@ -144,7 +146,8 @@ fn host_names_of_this_domain_are_followed_and_circles_end() {
         service("2", "db", "", 2),
         service("3", "loop", "loop.service.consul", 3),
     ];
-    let (index, zone) = (Index::of([node("a", "10.0.0.9", services)]), zone(Settings::default()));
+    let index = Index::of([node("a", "10.0.0.9", services)]);
+    let zone = zone(Settings::default());
     let found = records(&index, &zone, "web.service.consul", Rtype::A);
     assert_eq!(found, ["web.service.consul CNAME db.service.consul.", "db.service.consul A 10.0.0.9"]);
     let found = records(&index, &zone, "web.service.consul", Rtype::SRV);
@@ -166,8 +169,8 @@ fn only_a_name_with_nothing_below_it_is_denied() {
         tagged("api", "blue", Health::Passing),
         tagged("down", "red.x", Health::Critical),
     ];
-    let (index, zone) =
-        (Index::of([node("db.rack.example", "10.0.0.9", services)]), zone(Settings::default()));
+    let index = Index::of([node("db.rack.example", "10.0.0.9", services)]);
+    let zone = zone(Settings::default());
     let outcome = |name: &str, rtype| {
         let question = question(&format!("{name}.consul"), rtype, None);
         let message =
@@ -234,7 +237,8 @@ fn the_ttl_applies_to_all_records() {
 
 #[test]
 fn messages_other_than_plain_queries_get_a_short_error() {
-    let (index, zone) = (Index::of([]), zone(Settings::default()));
+    let index = Index::of([]);
+    let zone = zone(Settings::default());
     let good = question("consul", Rtype::SOA, None);
     let rcode = |change: fn(&mut Vec<u8>)| {
         let mut bytes = good.clone();
@@ -343,7 +347,8 @@ fn an_answer_does_not_depend_on_the_number_of_services() {
             (0..3).map(|j| service(&format!("{i}-{j}"), &format!("s{i}"), &format!("10.0.{j}.1"), 80));
         node(&format!("n{i}"), "10.1.1.1", instances.collect())
     });
-    let (index, zone) = (Index::of(services), zone(Settings::default()));
+    let index = Index::of(services);
+    let zone = zone(Settings::default());
     for (name, rtype) in
         [("s500.service.consul", Rtype::SRV), ("s500.service.consul", Rtype::A), ("n7.node.consul", Rtype::A)]
     {
@@ -378,7 +383,8 @@ proptest! {
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         cut in prop::option::of(any::<prop::sample::Index>()),
     ) {
-        let (index, zone) = (crowd(40), zone(Settings::default()));
+        let index = crowd(40);
+        let zone = zone(Settings::default());
         let mut bytes = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
         bytes.extend(name);
         bytes.extend(rtype.to_be_bytes());

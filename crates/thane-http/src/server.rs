@@ -198,7 +198,8 @@ impl Server {
     }
 
     async fn converse(&self, transport: impl Transport, client: IpAddr) {
-        let (exchange, caller) = (&Exchange::default(), &Caller::new(Client::Address(client)));
+        let exchange = &Exchange::default();
+        let caller = &Caller::new(Client::Address(client));
         let silence = Silence::default();
         let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
             if request.uri().path().starts_with(prepared::PATH) {

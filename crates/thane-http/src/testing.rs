@@ -116,7 +116,8 @@ impl Agent {
 
     /// Starts a blocking read, runs `change`, and returns the response.
     pub(crate) async fn get_after(&self, target: &str, change: impl Future<Output = ()>) -> Answer {
-        let (waiting, target) = (self.clone(), target.to_owned());
+        let waiting = self.clone();
+        let target = target.to_owned();
         let answer = tokio::spawn(async move { waiting.get(&target).await });
         // The result must be the same whether the read or the change comes first.
         tokio::task::yield_now().await;

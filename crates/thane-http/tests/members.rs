@@ -14,7 +14,8 @@ use thane::calls::{CATALOG_SERVICE, FORMER_CATALOG_SERVICE};
 use thane::services::{NodeRecord, Record, RecordId, Write};
 
 async fn pair() -> (Agent, Agent) {
-    let (a, b) = (Agent::start("a").await, Agent::start("b").await);
+    let a = Agent::start("a").await;
+    let b = Agent::start("b").await;
     a.node.join(b.node.local_addr()).await.unwrap();
     (a, b)
 }
@@ -92,7 +93,8 @@ async fn changes_to_a_node_that_a_member_announces_itself_go_to_that_member() {
     let write = move |record| vec![Write { id: id.clone(), record, private: bytes::Bytes::new() }];
     b.node.services().write(write(Some(record))).await.unwrap();
     until(&a, "/v1/catalog/node/ext", |found| !found.is_null()).await;
-    let (mut calls, services) = (b.node.answer_calls(CATALOG_SERVICE), b.node.services());
+    let mut calls = b.node.answer_calls(CATALOG_SERVICE);
+    let services = b.node.services();
     tokio::spawn(async move {
         let call = calls.next().await.unwrap();
         assert_eq!(call.body, b"\x02{\"Node\":\"ext\"}"[..]);

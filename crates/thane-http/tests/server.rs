@@ -245,7 +245,8 @@ impl Observer for Refusals {
 
 /// Serves an agent's routes on a second port, until the test ends.
 async fn observed(agent: &Agent, limits: Limits) -> (SocketAddr, Arc<Refusals>) {
-    let (listener, refusals) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<Refusals>::default());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let refusals = Arc::<Refusals>::default();
     let address = listener.local_addr().unwrap();
     tokio::spawn(serve(listener, agent.site.clone().observed_by(refusals.clone()), limits, None));
     (address, refusals)
@@ -412,7 +413,8 @@ async fn the_same_is_served_over_tls_with_the_latest_certificate() {
     let agent = agent(Settings::default(), Limits::default()).await;
     // This key is only for tests, and protects nothing.
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tls");
-    let (certificate, key) = (folder.join("certificate.pem"), folder.join("key.pem"));
+    let certificate = folder.join("certificate.pem");
+    let key = folder.join("key.pem");
     assert!(Tls::read(&key, &certificate).unwrap_err().contains("key.pem"));
     let tls = Tls::read(&folder.join("previous.pem"), &key).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

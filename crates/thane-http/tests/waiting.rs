@@ -55,7 +55,8 @@ async fn blocked_clients_are_cheap_and_all_woken_promptly() {
     ask(agent.http, &Request::get("/v1/status/leader")).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     let each = resident_bytes().saturating_sub(before) / waiting;
-    let (begun, used) = (Instant::now(), processor_time());
+    let begun = Instant::now();
+    let used = processor_time();
     ask(agent.http, &register(1)).await;
     for client in &mut clients {
         let mut answer = Vec::new();
@@ -64,7 +65,8 @@ async fn blocked_clients_are_cheap_and_all_woken_promptly() {
         assert_eq!((answer.status, answer.json().as_array().unwrap().len()), (200, 2));
         assert!(answer.headers["x-consul-index"].parse::<u64>().unwrap() > index.parse::<u64>().unwrap());
     }
-    let (took, used) = (begun.elapsed(), processor_time().saturating_sub(used));
+    let took = begun.elapsed();
+    let used = processor_time().saturating_sub(used);
     println!(
         "{waiting} clients waited: {each} bytes each, all served after {took:?} using {used:?} of CPU time"
     );
@@ -82,12 +84,14 @@ async fn an_answer_is_kept_until_it_changes() {
             ..Default::default()
         };
         let definition = thane_services::definition::ServiceDefinition { service, checks: Vec::new() };
-        let (existing, source) = (thane_services::ExistingChecks::Keep, thane_services::Source::Program);
+        let existing = thane_services::ExistingChecks::Keep;
+        let source = thane_services::Source::Program;
         agent.registry.register_service(definition, existing, source).await.unwrap();
     }
     let mut client = TcpStream::connect(agent.http).await.unwrap();
     let request = b"GET /v1/health/service/s-500?passing=1 HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let (mut answer, mut first) = (vec![0; 8192], Vec::new());
+    let mut answer = vec![0; 8192];
+    let mut first = Vec::new();
     let used = processor_time();
     let times = 5_000;
     for _ in 0..times {

@@ -34,7 +34,8 @@ impl Cache {
     }
 
     async fn get(&self, key: &str) -> Result<Bytes, Error> {
-        let (shards, hasher) = (self.shards.current()?, BuildHasherDefault::<DefaultHasher>::new());
+        let shards = self.shards.current()?;
+        let hasher = BuildHasherDefault::<DefaultHasher>::new();
         let owner = shards.iter().max_by_key(|shard| hasher.hash_one((&shard.name, key)));
         let owner = owner.ok_or_else(|| Error::unavailable("no shard is alive"))?;
         Ok(self.node.call_named(&owner.name, "cache.get", key.to_owned(), Duration::from_secs(1)).await?)
@@ -93,7 +94,9 @@ mod tests {
             let builder = Node::builder().name(name).test_network(&net).seeds(["a", "b", "c"]);
             Cache::start(builder, &net.data_dir(name)).await
         };
-        let (a, mut b, _c) = (start("a").await?, start("b").await?, start("c").await?);
+        let a = start("a").await?;
+        let mut b = start("b").await?;
+        let _c = start("c").await?;
         b.shards.wait_for(|shards| shards.len() == 3).await?;
         assert_eq!(b.get("home").await?, "HOME");
         let first = a.lead().await?;

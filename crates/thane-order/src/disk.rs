@@ -238,7 +238,8 @@ impl<'a> NetChanges<'a> {
     }
 
     fn add(&mut self, r: &mut Reader<'a>) -> Result<(), DecodeError> {
-        let (kind, group) = (r.u8("kind")?, r.u32("group")?);
+        let kind = r.u8("kind")?;
+        let group = r.u32("group")?;
         match kind {
             kind::ENTRY => {
                 let index = r.u64("index")?;
@@ -281,7 +282,8 @@ impl Store for File {
             done(self.commit(&writes));
             return;
         };
-        let (name, value) = ((*group, *name), value.clone());
+        let name = (*group, *name);
+        let value = value.clone();
         self.journal.commit_in_background(
             move |transaction| set(transaction, name, &value),
             |result| done(result.map_err(DiskError::from)),
@@ -456,7 +458,8 @@ mod tests {
         for seed in 0..5 {
             std::fs::create_dir_all(&folder).unwrap();
             let mut rng = SimRng::new(seed, "log", 0);
-            let (mut file, mut expected) = (File::open(&folder).unwrap(), Content::default());
+            let mut file = File::open(&folder).unwrap();
+            let mut expected = Content::default();
             let mut logs = [0..0, 0..0];
             for step in 0..300 {
                 let mut writes = Vec::new();
@@ -508,7 +511,8 @@ mod tests {
         let database =
             redb::Builder::new().create_with_backend(redb::backends::InMemoryBackend::new()).unwrap();
         let set = |name, bytes| {
-            let (mut record, transaction) = (Vec::new(), database.begin_write().unwrap());
+            let mut record = Vec::new();
+            let transaction = database.begin_write().unwrap();
             write_writes(
                 &mut Writer::rpc(&mut record),
                 &[Write::Set { group: 0, name, value: vec![1; bytes].into() }],

@@ -32,7 +32,8 @@ where
 
 /// Encodes `head`, followed by `body` as a byte string. This reuses the buffer of `body`, which may be a whole snapshot.
 pub(crate) fn wrap(head: impl FnOnce(&mut Writer<'_>), body: Bytes) -> Vec<u8> {
-    let (mut prefix, mut out) = (Vec::new(), Vec::from(body));
+    let mut prefix = Vec::new();
+    let mut out = Vec::from(body);
     let w = &mut Writer::rpc(&mut prefix);
     head(w);
     w.bytes_header(out.len());

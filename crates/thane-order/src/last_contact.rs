@@ -132,7 +132,8 @@ impl LastContact {
     /// Records who may be waiting for the commit of the next entry.
     pub(crate) fn set_audience(&self, membership: Arc<StoredMembership>, has_waiters: bool) {
         let mut state = self.state();
-        (state.membership, state.has_waiters) = (membership, has_waiters);
+        state.membership = membership;
+        state.has_waiters = has_waiters;
     }
 
     /// Whether the member of this follower, or a member that reads from it, may be waiting for the entry's commit.
@@ -159,7 +160,8 @@ mod tests {
 
     #[test]
     fn replaced_disks_are_forgotten() {
-        let (mut voters, start) = (Reachability::default(), Instant::now());
+        let mut voters = Reachability::default();
+        let start = Instant::now();
         for disk in 1..1000 {
             let now = start + REMEMBERED_FOR * disk;
             voters.responded(0, now);

@@ -57,7 +57,8 @@ impl Leases {
                 due.push(Command::EndDelay { key: Arc::clone(key), since: revision });
             }
         }
-        (self.sessions, self.delays) = (sessions, delays);
+        self.sessions = sessions;
+        self.delays = delays;
         due
     }
 
@@ -113,8 +114,10 @@ mod tests {
 
     #[test]
     fn a_session_is_over_if_it_was_not_renewed_and_then_its_delay_begins() {
-        let (id, begun) = (SessionId::from_bytes([1; 16]), Instant::now());
-        let (mut store, mut leases) = (store(id), Leases::default());
+        let id = SessionId::from_bytes([1; 16]);
+        let begun = Instant::now();
+        let mut store = store(id);
+        let mut leases = Leases::default();
         assert_eq!(look(&mut leases, &store, begun, LEASE), None);
         store.apply(3, 0, &Command::Renew(id));
         let (after, due) = look(&mut leases, &store, begun + LEASE, 2 * LEASE).unwrap();
@@ -133,7 +136,8 @@ mod tests {
             (Absence::Failed, FAILED_GRACE),
             (Absence::Unknown, UNKNOWN_GRACE),
         ] {
-            let (mut leases, begun) = (Leases::default(), Instant::now());
+            let mut leases = Leases::default();
+            let begun = Instant::now();
             let is_gone =
                 |after: &Duration| !leases.gone([("d".into(), absence)].into(), begun + *after).is_empty();
             assert_eq!((0..60).map(Duration::from_secs).find(is_gone), Some(expected), "{absence:?}");
@@ -142,7 +146,8 @@ mod tests {
 
     #[test]
     fn short_absences_do_not_add_up() {
-        let (mut leases, mut now) = (Leases::default(), Instant::now());
+        let mut leases = Leases::default();
+        let mut now = Instant::now();
         for is_failed in [true, true, false, true, true] {
             let absent = is_failed.then(|| ("d".to_owned(), Absence::Failed));
             assert_eq!(leases.gone(absent.into_iter().collect(), now), BTreeSet::new());
@@ -152,8 +157,10 @@ mod tests {
 
     #[test]
     fn a_leader_restarts_its_timers_after_a_stall() {
-        let (id, begun) = (SessionId::from_bytes([1; 16]), Instant::now());
-        let (store, mut leases) = (store(id), Leases::default());
+        let id = SessionId::from_bytes([1; 16]);
+        let begun = Instant::now();
+        let store = store(id);
+        let mut leases = Leases::default();
         assert_eq!(look(&mut leases, &store, begun, LEASE), None);
         // The holder may have tried to renew the lease in the meantime.
         assert_eq!(leases.due(&store, begun + 3 * LEASE), []);

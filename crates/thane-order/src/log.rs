@@ -205,7 +205,8 @@ impl RaftLogReader<TypeConfig> for Log {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let (mut together, mut bytes) = (Vec::new(), 0);
+        let mut together = Vec::new();
+        let mut bytes = 0;
         for (_, entry) in self.cached().entries.range(start..end) {
             bytes += entry_size(entry);
             if !together.is_empty() && bytes > REQUEST_BYTES {

@@ -178,7 +178,8 @@ impl Member for Node {
     fn serve(&self, service: u8) -> mpsc::Receiver<IncomingCall> {
         let (asked, questions) = mpsc::channel(QUEUE_MAX);
         let mut calls = self.answer_calls(service);
-        let (node, is_for_members) = (self.clone(), service < crate::network::service(0));
+        let node = self.clone();
+        let is_for_members = service < crate::network::service(0);
         tokio::spawn(async move {
             while let Some(call) = calls.next().await {
                 if is_for_members && let Some(refused) = refusal(node.held_authority(), &call.by, &call.body)
@@ -190,7 +191,9 @@ impl Member for Node {
                     call.answer(VoterResponse::Failed(denied.to_string()).encode());
                     continue;
                 }
-                let (by, role, body) = (call.by.clone(), call.role(), call.body.clone());
+                let by = call.by.clone();
+                let role = call.role();
+                let body = call.body.clone();
                 let answer = Box::new(move |answer| Call::answer(call, answer));
                 if asked.send(IncomingCall { by, role, body, answer }).await.is_err() {
                     return;

@@ -145,7 +145,9 @@ impl<M: Member> VoterConnection<M> {
 
     /// Sends a request that only announces a commit. If it fails, the next heartbeat repeats the commit index.
     fn announce(&self, request: Append) {
-        let (network, name, to) = (self.network.clone(), self.name.clone(), self.to);
+        let network = self.network.clone();
+        let name = self.name.clone();
+        let to = self.to;
         let request = VoterRequest::AppendEntries(request);
         tokio::spawn(Box::pin(async move { network.call(&name, to, &request, REQUEST_TIMEOUT).await }));
     }
@@ -300,7 +302,8 @@ impl<M: Member> VoterConnection<M> {
         let mut offset = 0;
         loop {
             let end = state.len().min(offset + PART_BYTES);
-            let (part, size) = (state.slice(offset..end), state.len() as u64);
+            let part = state.slice(offset..end);
+            let size = state.len() as u64;
             let part =
                 VoterRequest::SnapshotPart { vote, meta: meta.clone(), offset: offset as u64, size, part };
             if end == state.len() {

@@ -160,7 +160,9 @@ impl<M: Member> RaftGroup<M> {
     ) -> Result<Arc<Self>, Error> {
         let unreadable = |error| Error::unavailable(format!("the Raft log is damaged: {error}"));
         let load = {
-            let (member, disk, content) = (member.clone(), disk.clone(), Arc::clone(content));
+            let member = member.clone();
+            let disk = disk.clone();
+            let content = Arc::clone(content);
             move || {
                 let mut log = Log::open(group, own, disk.clone(), &content)?;
                 log.reports_early = member.has_bug(PlantedBug::CountsUnsynced);
@@ -235,7 +237,8 @@ impl<M: Member> RaftGroup<M> {
     /// Waits until the group has failed. Returns the reason.
     pub(crate) async fn failed(&self) -> String {
         // Unlike the full metrics, these do not change with every write. The channel closes when Raft stops.
-        let (mut server, mut given_up) = (self.raft.server_metrics(), self.given_up.subscribe());
+        let mut server = self.raft.server_metrics();
+        let mut given_up = self.given_up.subscribe();
         tokio::select! {
             biased;
             () = async { while server.changed().await.is_ok() {} } => {}

@@ -53,7 +53,8 @@ pub fn recover(folder: &Path, name: &str, only_look: bool) -> Result<Recovered, 
             folder.display()
         ));
     }
-    let (mut last, mut writes) = (Vec::new(), Vec::new());
+    let mut last = Vec::new();
+    let mut writes = Vec::new();
     for group in 0..groups {
         let sole_voter = sole_voter(&content, group, own, name);
         let (end, changes) = sole_voter

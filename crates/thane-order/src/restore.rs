@@ -60,7 +60,8 @@ impl Upload {
                     if *offset == 0 {
                         self.parts.clear();
                     }
-                    (self.id, self.time) = (*id, *time);
+                    self.id = *id;
+                    self.time = *time;
                     self.parts.push(bytes.clone());
                 }
             }
@@ -143,7 +144,8 @@ mod tests {
     fn keys_change_only_when_a_complete_upload_is_committed_and_only_once() {
         let (live, later, much_later) =
             (&put(0, "live"), &put(0, "later"), &put(ABANDONED_AFTER_MS + 1, "later"));
-        let ([a1, a2, commit_a], [b1, b2, commit_b]) = (&steps(1, "a", 0), &steps(2, "b", 0));
+        let [a1, a2, commit_a] = &steps(1, "a", 0);
+        let [b1, b2, commit_b] = &steps(2, "b", 0);
         for (name, log, value) in [
             ("complete", vec![live, a1, a2, commit_a], "a"),
             ("not committed", vec![live, a1, a2], "live"),
@@ -169,7 +171,8 @@ mod tests {
 
     #[test]
     fn a_raft_snapshot_needs_the_new_format_only_during_an_upload() {
-        let (live, [first, second, commit]) = (&put(0, "live"), &steps(1, "a", 0));
+        let live = &put(0, "live");
+        let [first, second, commit] = &steps(1, "a", 0);
         assert_eq!(applied([live, first]).encode()[0], 4);
         assert_eq!(applied([live, first, second, commit]).encode()[0], 3);
     }

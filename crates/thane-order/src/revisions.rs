@@ -95,7 +95,8 @@ mod tests {
     #[test]
     fn a_new_cluster_overtakes_the_clock_of_an_old_one_whose_backup_it_restores() {
         let last_week = 7 * 86_400_000;
-        let (short, long) = (SHORT_NOW - last_week * 100, LONG_NOW - last_week * 1000);
+        let short = SHORT_NOW - last_week * 100;
+        let long = LONG_NOW - last_week * 1000;
         assert_eq!(restore_floor(NOW, SHORT_NOW, long), LONG_NOW);
         assert_eq!(restore_floor(NOW, SHORT_NOW, LONG_NOW + 5), LONG_NOW + 5);
         assert_eq!(restore_floor(NOW, SHORT_NOW, short), short);

@@ -149,8 +149,10 @@ impl Sequencer {
     fn decide(&mut self, group: u32, entry: u64, own: &[Bytes], above: u64) -> Batch {
         let (next, last_entry) = self.topics.entry(KEYS_TOPIC).or_insert((1, entry));
         let first = (*next).max(above.min(REVISION_JUMP_MAX) + 1);
-        (*next, *last_entry) = (first + own.len() as u64, entry);
-        let (time, payloads) = (self.time, own.to_vec());
+        *next = first + own.len() as u64;
+        *last_entry = entry;
+        let time = self.time;
+        let payloads = own.to_vec();
         Batch { group, topic: KEYS_TOPIC, first, time, origins: Vec::new(), payloads }
     }
 
@@ -260,7 +262,8 @@ impl Sequencer {
         let sessions = r.list(|r| Ok((Unchecked::read(r, "sender")?, Session::read(r, "session")?)))?;
         let keys = <Unbounded>::read(r, "keys")?;
         let reserved = if version == VERSION { 0 } else { r.u64("taken")?.min(NUMBER_MAX) };
-        let (topics, sessions) = (topics.into_iter().collect(), sessions.into_iter().collect());
+        let topics = topics.into_iter().collect();
+        let sessions = sessions.into_iter().collect();
         Ok(Self { time, topics, sessions, keys, reserved })
     }
 }

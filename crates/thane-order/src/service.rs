@@ -95,7 +95,8 @@ pub(crate) fn open(
     open: &OpenToken,
 ) -> Result<OpenDisk, DiskError> {
     let mut file = File::open_on(host, folder)?;
-    let (mut content, mut setup) = (file.read()?, setup.clone());
+    let mut content = file.read()?;
+    let mut setup = setup.clone();
     let changes = reset_incomplete_disk(&mut content)?;
     if !changes.is_empty() {
         file.commit(&changes)?;
@@ -149,7 +150,9 @@ async fn wait_and_open<M: Member>(
     opened: &OpenToken,
 ) -> Result<Option<OpenDisk>, DiskError> {
     let open = |setup: Setup| {
-        let (host, folder, opened) = (member.host(), folder.to_owned(), opened.clone());
+        let host = member.host();
+        let folder = folder.to_owned();
+        let opened = opened.clone();
         member.offload(move || open(&host, &folder, &setup, &opened))
     };
     if setup.voters.contains(&member.name()) || folder.join(FILE).exists() {
@@ -176,10 +179,12 @@ async fn wait_and_open<M: Member>(
 /// Runs all groups until one fails. Returns the reason.
 pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String {
     let OpenDisk { disk, content, own, setup } = disk;
-    let (content, mut tasks) = (Arc::new(content), JoinSet::new());
+    let content = Arc::new(content);
+    let mut tasks = JoinSet::new();
     let mut raft_groups = Vec::new();
     for group in 0..setup.groups {
-        let (setup, disk) = (setup.clone(), disk.clone());
+        let setup = setup.clone();
+        let disk = disk.clone();
         match RaftGroup::start(group, setup, member.clone(), own, disk, &content, &mut tasks).await {
             Ok(raft_group) => raft_groups.push(raft_group),
             Err(error) => return error.to_string(),
@@ -219,7 +224,8 @@ enum PastOrder {
 
 impl PastOrder {
     async fn find<M: Member>(member: &M, groups: &[u32]) -> Self {
-        let (mut is_certain, mut highest) = (true, None);
+        let mut is_certain = true;
+        let mut highest = None;
         for group in groups.iter().copied() {
             if let Ok(Reply::Past(past)) = member.tell_topics(Request::Past(group)).await {
                 is_certain &= past.is_certain;
@@ -265,7 +271,8 @@ async fn successors<M: Member>(member: &M, setup: &Setup) -> Option<String> {
 /// order, because the voters must then have lost their disks.
 async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups: Vec<Arc<RaftGroup<M>>>) {
     let hello = VoterRequest::Hello { joins: false, groups: setup.groups };
-    let (mut logged, mut was_held) = (String::new(), None);
+    let mut logged = String::new();
+    let mut was_held = None;
     // One round is not enough, because the order that other members remember may be the one that these voters have just
     // bootstrapped.
     let mut remembers = false;
@@ -281,7 +288,8 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
             last_contact: Arc::new(LastContact::default()),
         };
         let mut disks: BTreeMap<DiskId, BasicNode> = [(own, BasicNode::new(member.name()))].into();
-        let (mut missing, mut differing): (BTreeSet<&str>, _) = (BTreeSet::new(), None);
+        let mut missing: BTreeSet<&str> = BTreeSet::new();
+        let mut differing = None;
         let mut has_begun = false;
         for name in setup.voters.iter().filter(|voter| **voter != member.name()) {
             match network.call(name, ANY_DISK, &hello, RPC_TIMEOUT).await {
@@ -302,7 +310,8 @@ async fn bootstrap<M: Member>(member: M, own: DiskId, setup: Setup, raft_groups:
                 _ => _ = missing.insert(name),
             }
         }
-        let (mut held, mut asks) = (None, false);
+        let mut held = None;
+        let mut asks = false;
         let waits = if has_begun {
             "this voter is new, and is waiting for the other voters to add it".to_owned()
         } else if let Some(differing) = differing {

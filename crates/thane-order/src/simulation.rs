@@ -215,7 +215,8 @@ async fn is_whole(world: &Arc<World>) -> bool {
 
 /// Liveness: without faults, all voters catch up, no membership change stays half done, and each voter can lead and commit.
 async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
-    let (mut wanted, mut wrong) = (Vec::new(), Vec::new());
+    let mut wanted = Vec::new();
+    let mut wrong = Vec::new();
     let Some((_, voters)) = leader(world).await else {
         return (wanted, vec!["there is no leader".to_owned()]);
     };
@@ -328,7 +329,8 @@ async fn run(seed: u64, bug: Bug, voters: Names, faults: impl AsyncFnOnce(&Arc<W
         seen.held.extend(held);
         seen.restores += restores;
     }
-    let (operations, restores) = (seen.history.len(), seen.restores);
+    let operations = seen.history.len();
+    let restores = seen.restores;
     wrong.extend(seen.wrong());
     wrong.extend(world.problems().into_iter().filter(|problem| problem.contains("panic")));
     wrong.extend(world.views.wrong());
@@ -379,7 +381,8 @@ fn simulate_all(seeds: Range<u64>, bug: Bug) -> impl Iterator<Item = (u64, Run)>
     let threads = thread::available_parallelism().map_or(1, usize::from).max(2);
     let (finished, runs) = mpsc::channel();
     for offset in 0..threads {
-        let (mut share, finished) = (seeds.clone().skip(offset).step_by(threads), finished.clone());
+        let mut share = seeds.clone().skip(offset).step_by(threads);
+        let finished = finished.clone();
         thread::spawn(move || share.try_for_each(|seed| finished.send((seed, simulate(seed, bug)))));
     }
     // Expecting one result per seed makes a panic in a thread fail the test.
@@ -389,7 +392,9 @@ fn simulate_all(seeds: Range<u64>, bug: Bug) -> impl Iterator<Item = (u64, Run)>
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn total_order_holds_and_no_acknowledged_message_is_lost_under_any_fault() {
-    let (mut acknowledged, mut operations, mut restores) = (0, 0, 0);
+    let mut acknowledged = 0;
+    let mut operations = 0;
+    let mut restores = 0;
     let seeds = seeds(200);
     for (seed, run) in simulate_all(seeds.clone(), Bug::None) {
         assert!(run.wrong.is_empty(), "THANE_SEEDS=1@{seed}: {}", run.wrong.join("\n"));

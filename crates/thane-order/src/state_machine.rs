@@ -98,7 +98,8 @@ impl SharedState {
     /// Replaces the keys with a backup. Installing them wakes all watchers, and makes every member that follows this voter load a snapshot.
     fn restore_backup(&self, committed: Committed, entry: u64) {
         // Decoding takes long, so the sequencer must not stay locked.
-        let (id, mut sequencer) = (committed.id, self.sequencer().clone());
+        let id = committed.id;
+        let mut sequencer = self.sequencer().clone();
         match self.replica.read(|keys| committed.restore(keys, &mut sequencer, entry)) {
             Ok(restored) => {
                 *self.sequencer() = sequencer;
@@ -200,7 +201,8 @@ impl<M: Member> StateMachine<M> {
         (disk, log): (Disk, Log),
         content: &Content,
     ) -> Result<Self, DecodeError> {
-        let (mut shared, mut snapshot) = (SharedState::default(), None);
+        let mut shared = SharedState::default();
+        let mut snapshot = None;
         if let Some(bytes) = content.state.get(&(group, SNAPSHOT.to_owned())) {
             let StoredSnapshot { meta, state } = wire::decode(bytes)?;
             shared.install(GroupState::decode(&state)?);
@@ -208,7 +210,8 @@ impl<M: Member> StateMachine<M> {
             *shared.applied.get_mut() = meta.clone().into();
             snapshot = Some(meta);
         }
-        let (shared, snapshot) = (Arc::new(shared), Arc::new(Mutex::new(snapshot)));
+        let shared = Arc::new(shared);
+        let snapshot = Arc::new(Mutex::new(snapshot));
         Ok(Self { group, member, disk, shared, log, snapshot, saving: Arc::default() })
     }
 
@@ -272,9 +275,11 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
-        let (mut outcomes, mut batches) = (Vec::new(), Vec::new());
+        let mut outcomes = Vec::new();
+        let mut batches = Vec::new();
         let known_keys = self.shared.sequencer().keys().len();
-        let (mut applied, mut messages) = (self.shared.applied.lock().await, 0);
+        let mut applied = self.shared.applied.lock().await;
+        let mut messages = 0;
         while let Some((entry, responder)) = entries.try_next().await? {
             if messages >= MESSAGES_PER_TURN {
                 messages = 0;

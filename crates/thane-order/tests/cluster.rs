@@ -81,7 +81,8 @@ impl Member {
 
 #[tokio::test(start_paused = true)]
 async fn all_members_read_the_same_order_even_after_all_were_killed() {
-    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
     let mut publishers = Vec::new();
@@ -119,7 +120,8 @@ async fn all_members_read_the_same_order_even_after_all_were_killed() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_publishers_get_an_error_or_continue_unordered() {
-    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
     let [a, b, c] = three(&net, &settings).await;
     a.node.create_topic("strict", [("order", "total")]).await.unwrap();
     a.node.create_topic("loose", [("order", "total"), ("authority", "preferred")]).await.unwrap();
@@ -149,7 +151,8 @@ async fn without_a_quorum_publishers_get_an_error_or_continue_unordered() {
 
 #[tokio::test(start_paused = true)]
 async fn voters_can_be_changed_and_one_that_lost_its_disk_is_added_again() {
-    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
     let [a, b, c] = three(&net, &settings).await;
     a.node.create_topic("ledger", [("order", "total")]).await.unwrap();
     a.node.topic("ledger").publish("1").await.unwrap();
@@ -180,7 +183,8 @@ async fn voters_can_be_changed_and_one_that_lost_its_disk_is_added_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_voter_can_be_removed_immediately_after_the_leader() {
-    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
     members[0].node.topic("ledger").publish("1").await.unwrap();
@@ -219,7 +223,8 @@ async fn reinstalled_voters(net: &Network, settings: &Settings) -> ([Member; 3],
 
 #[tokio::test(start_paused = true)]
 async fn reinstalled_voters_discard_their_new_log_when_a_member_remembers_the_old_one() {
-    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
     let (voters, witness) = reinstalled_voters(&net, &settings).await;
     witness.node.join(voters[0].node.local_addr()).await.unwrap();
     witness.node.topic("ledger").publish("new").await.unwrap_err();
@@ -239,7 +244,8 @@ async fn reinstalled_voters_discard_their_new_log_when_a_member_remembers_the_ol
 
 #[tokio::test(start_paused = true)]
 async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() {
-    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
     let (voters, witness) = reinstalled_voters(&net, &settings).await;
     voters[0].node.create_topic("jobs", [("order", "total")]).await.unwrap();
     voters[0].node.topic("jobs").publish("1").await.unwrap();
@@ -260,7 +266,8 @@ async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() 
 
 #[tokio::test(start_paused = true)]
 async fn one_voter_continues_after_the_others_are_permanently_lost() {
-    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     members[0].node.create_topic("ledger", [("order", "total")]).await.unwrap();
     members[2].knows("ledger").await;
@@ -309,13 +316,15 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn groups_share_the_work_and_long_messages_travel_ahead() {
-    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]).groups(3));
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]).groups(3);
     let members = three(&net, &settings).await;
     let topic = [("order", "total"), ("shard", "key"), ("start", "optimistic"), ("token", "hash")];
     members[0].node.create_topic("jobs", topic).await.unwrap();
     let mut groups = Vec::new();
     for number in 0..24 {
-        let (key, payload) = (format!("key {}", number % 8).into(), vec![b'm'; 100_000].into());
+        let key = format!("key {}", number % 8).into();
+        let payload = vec![b'm'; 100_000].into();
         let published = members[0].node.topic("jobs").publish_with_key(Some(key), [payload]).await.unwrap();
         groups.push(published.group.unwrap());
     }
@@ -334,7 +343,8 @@ async fn groups_share_the_work_and_long_messages_travel_ahead() {
 
 #[tokio::test(start_paused = true)]
 async fn a_rolled_back_publisher_continues_with_a_new_identity() {
-    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
     a.node.create_topic("ledger", [("order", "total")]).await.unwrap();
     let before = a.node.topic("ledger").publish("1").await.unwrap();
@@ -402,7 +412,8 @@ async fn use_and_delete(node: &Node, name: &str, payload: &'static str) {
 
 #[tokio::test(start_paused = true)]
 async fn a_single_member_delivers_only_the_new_messages_of_a_recreated_topic() {
-    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a"]);
     let mut member = Member::start(&net, "a", &settings, None).await;
     member.takes_part().await;
     use_and_delete(&member.node, "batch", "first").await;
@@ -421,7 +432,8 @@ async fn a_single_member_delivers_only_the_new_messages_of_a_recreated_topic() {
 #[tokio::test(start_paused = true)]
 async fn a_topic_that_a_single_member_deleted_survives_in_the_cluster_that_it_joins() {
     for is_recreated in [false, true] {
-        let (net, settings) = (Network::new(1), Order::voters(["a"]));
+        let net = Network::new(1);
+        let settings = Order::voters(["a"]);
         let other = Node::builder().name("b").test_network(&net).topics(true).start().await.unwrap();
         other.create_topic("batch", [("order", "none")]).await.unwrap();
         other.topic("batch").publish("kept").await.unwrap();

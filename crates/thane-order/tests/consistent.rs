@@ -38,13 +38,16 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_has_one_holder_in_the_whole_cluster() {
-    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     let d = other(&net, "d", &members[0].node).await;
     let nodes = [&members[0].node, &members[1].node, &d];
-    let (inside, mut holders) = (std::sync::Arc::new(std::sync::Mutex::new(0)), Vec::new());
+    let inside = std::sync::Arc::new(std::sync::Mutex::new(0));
+    let mut holders = Vec::new();
     for node in nodes {
-        let (node, inside) = (node.clone(), inside.clone());
+        let node = node.clone();
+        let inside = inside.clone();
         holders.push(tokio::spawn(async move {
             let mut fences = Vec::new();
             for _ in 0..5 {
@@ -80,14 +83,17 @@ async fn a_lock_has_one_holder_in_the_whole_cluster() {
 
 #[tokio::test(start_paused = true)]
 async fn waiters_get_the_lock_in_order_with_four_commands_each() {
-    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
     let b = other(&net, "b", &a.node).await;
-    let (kv, options) = (a.node.consistent_kv().await.unwrap(), LockOptions::default().lease(PATIENCE * 9));
+    let kv = a.node.consistent_kv().await.unwrap();
+    let options = LockOptions::default().lease(PATIENCE * 9);
     let first = Lock::acquire_with(&a.node, "job", options.clone()).await.unwrap();
     let mut queue = Vec::new();
     for number in 0..20 {
-        let (node, options) = ([&a.node, &b][number % 2].clone(), options.clone());
+        let node = [&a.node, &b][number % 2].clone();
+        let options = options.clone();
         queue.push(tokio::spawn(async move {
             let lock = Lock::acquire_with(&node, "job", options).await.unwrap();
             let fence = lock.fence();
@@ -112,9 +118,11 @@ async fn waiters_get_the_lock_in_order_with_four_commands_each() {
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_learns_that_its_key_was_deleted_or_its_session_ended() {
-    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
-    let (kv, key) = (a.node.consistent_kv().await.unwrap(), lock_key("job"));
+    let kv = a.node.consistent_kv().await.unwrap();
+    let key = lock_key("job");
     for ends_session in [false, true] {
         let lock =
             Lock::acquire_with(&a.node, "job", LockOptions::default().lease(PATIENCE * 9)).await.unwrap();
@@ -132,9 +140,11 @@ async fn a_holder_learns_that_its_key_was_deleted_or_its_session_ended() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
-    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
-    let (b, c) = (other(&net, "b", &a.node).await, other(&net, "c", &a.node).await);
+    let b = other(&net, "b", &a.node).await;
+    let c = other(&net, "c", &a.node).await;
     let options = LockOptions::default().lease(LEASE);
     let first = Election::new(&b, "reports").await.unwrap();
     let leads = first.campaign_with(options.clone().value("b")).await.unwrap();
@@ -162,7 +172,8 @@ async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
 
 #[tokio::test(start_paused = true)]
 async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_them() {
-    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     let kv = members[1].node.consistent_kv().await.unwrap();
     let first = kv.put("config", "1").await.unwrap();
@@ -203,7 +214,8 @@ async fn keys_are_there_again_after_all_voters_were_killed_and_new_voters_get_th
 
 #[tokio::test(start_paused = true)]
 async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
-    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     let fence = async |node: &Node| {
         let lock = Lock::acquire(node, "backup").await.unwrap();
@@ -237,7 +249,8 @@ async fn fences_rise_after_a_recovery_and_after_a_restored_backup() {
 
 #[tokio::test(start_paused = true)]
 async fn a_session_ends_with_its_member_and_its_locks_are_delayed() {
-    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
     let b = other(&net, "b", &a.node).await;
     let kv = a.node.consistent_kv().await.unwrap();
@@ -263,7 +276,8 @@ async fn a_session_ends_with_its_member_and_its_locks_are_delayed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_large_transaction_reaches_every_replica_and_an_earlier_release_gets_a_snapshot() {
-    let (net, settings) = (Network::new(1), Order::voters(["a", "b", "c"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
     let members = three(&net, &settings).await;
     let d = other(&net, "d", &members[0].node).await;
     let kv = d.consistent_kv().await.unwrap();
@@ -295,7 +309,8 @@ async fn a_large_transaction_reaches_every_replica_and_an_earlier_release_gets_a
 
 #[tokio::test(start_paused = true)]
 async fn fencing_tokens_have_14_digits_until_a_backup_with_longer_ones_is_restored() {
-    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
     let first = Lock::acquire(&a.node, "first").await.unwrap().fence();
     assert!(first < 10_u64.pow(14), "{first}");
@@ -310,7 +325,8 @@ async fn fencing_tokens_have_14_digits_until_a_backup_with_longer_ones_is_restor
 
 #[tokio::test(start_paused = true)]
 async fn nobody_writes_to_consistent_keys_by_hand() {
-    let (net, settings) = (Network::new(1), Order::voters(["a"]));
+    let net = Network::new(1);
+    let settings = Order::voters(["a"]);
     let a = Member::start(&net, "a", &settings, None).await;
     let lock = Lock::acquire(&a.node, "backup").await.unwrap();
     assert!(a.node.topics().await.unwrap().is_empty());

@@ -122,10 +122,13 @@ async fn a_lock_without_voters_fails_when_its_wait_ends() {
 fn history(seed: u64) -> Vec<(Duration, String)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.unwrap().block_on(async {
-        let (net, begun, mut tasks) = (Network::new(seed), Instant::now(), JoinSet::new());
+        let net = Network::new(seed);
+        let begun = Instant::now();
+        let mut tasks = JoinSet::new();
         let (log, lines) = std::sync::mpsc::channel();
         let mut observe = |Voter { node, .. }: &Voter| {
-            let (log, name) = (log.clone(), node.name().to_owned());
+            let log = log.clone();
+            let name = node.name().to_owned();
             let note = move |line: String| _ = log.send((begun.elapsed(), format!("{name} {line}")));
             let (node, mut events, note_event) = (node.clone(), node.events(), note.clone());
             tasks.spawn(async move {
@@ -215,12 +218,15 @@ async fn a_lock_that_is_dropped_during_an_outage_is_freed_when_the_voters_return
 
 #[tokio::test(start_paused = true)]
 async fn a_busy_lock_has_one_holder_at_a_time_and_shows_that_holders_value() {
-    let (net, mut tasks) = (Network::new(7), JoinSet::new());
+    let net = Network::new(7);
+    let mut tasks = JoinSet::new();
     let voters = start_all(&net).await;
     drop(lead(&voters[0].node).await);
     let last_fence = std::sync::Arc::new(tokio::sync::Mutex::new(0));
     for (number, Voter { node, .. }) in voters.iter().cycle().take(9).enumerate() {
-        let (node, last_fence, value) = (node.clone(), last_fence.clone(), number.to_string());
+        let node = node.clone();
+        let last_fence = last_fence.clone();
+        let value = number.to_string();
         tasks.spawn(async move {
             for _ in 0..10 {
                 let options = LockOptions::default().value(value.clone()).wait(Duration::from_secs(5));

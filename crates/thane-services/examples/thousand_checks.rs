@@ -31,13 +31,15 @@ async fn main() -> Result<()> {
 
     let node = thane::Node::builder().name("a").bind("127.0.0.1:0").services(true).start().await?;
     let registry = Registry::start(&node).await?;
-    let (began, used) = (Instant::now(), processor_time());
+    let began = Instant::now();
+    let used = processor_time();
     for id in 0..CHECKS {
         let definition = definition(id, address.trim());
         registry.register_service(definition, ExistingChecks::Keep, Source::Program).await?;
     }
     report("to register them", began, used);
-    let (began, used) = (Instant::now(), processor_time());
+    let began = Instant::now();
+    let used = processor_time();
     for id in 0..CHECKS {
         let definition = definition(id, address.trim());
         registry.register_service(definition, ExistingChecks::Keep, Source::Program).await?;
@@ -45,7 +47,8 @@ async fn main() -> Result<()> {
     report("to register them again", began, used);
     tokio::time::sleep(INTERVAL + Duration::from_secs(1)).await;
     let passing = registry.checks().iter().filter(|own| own.check.health == Health::Passing).count();
-    let (began, used) = (Instant::now(), processor_time());
+    let began = Instant::now();
+    let used = processor_time();
     tokio::time::sleep(MEASURED).await;
     report(&format!("to check {CHECKS} services every {INTERVAL:?}; {passing} pass"), began, used);
     // The server exits when its input is closed.
@@ -85,7 +88,8 @@ fn processor_time() -> Duration {
 
 #[expect(clippy::print_stdout, reason = "the example prints its results")]
 fn report(what: &str, began: Instant, used: Duration) {
-    let (took, used) = (began.elapsed(), processor_time().saturating_sub(used));
+    let took = began.elapsed();
+    let used = processor_time().saturating_sub(used);
     println!("{:5.1} % of a core, {used:.1?} in {took:.1?}, {what}", 100.0 * used.div_duration_f64(took));
 }
 

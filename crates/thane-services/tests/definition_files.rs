@@ -127,7 +127,8 @@ const STRICTER: [&str; 3] =
 fn wrong_files_are_refused_with_their_place_as_by_consul() {
     let recorded: Value = serde_json::from_str(include_str!("vectors/refused.json")).unwrap();
     for (number, case) in recorded["files"].as_array().unwrap().iter().enumerate() {
-        let (file, text) = (case["file"].as_str().unwrap(), case["text"].as_str().unwrap());
+        let file = case["file"].as_str().unwrap();
+        let text = case["text"].as_str().unwrap();
         let folder = Folder::new(&format!("refused{number}"), [(file, text.as_bytes())]);
         let errors: Vec<_> = validate(&folder.0).into_iter().filter(|problem| problem.is_error).collect();
         // Consul crashes if one file has several services.

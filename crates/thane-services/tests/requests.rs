@@ -28,7 +28,8 @@ fn bodies_are_accepted_and_refused_as_by_consul() {
     let requests = recorded["requests"].as_array().unwrap();
     assert!(requests.len() > 70);
     for request in requests {
-        let (path, body) = (request["path"].as_str().unwrap(), request["body"].as_str().unwrap());
+        let path = request["path"].as_str().unwrap();
+        let body = request["body"].as_str().unwrap();
         // Use a fixed address in place of the recording machine's.
         let body = body.replace("$backend_ip", "127.0.0.1").replace("$backend", "127.0.0.1:1");
         let body = &body.replace("$closed", "127.0.0.1:2");

@@ -58,7 +58,8 @@ fn main() -> ExitCode {
         values.sort_by(f64::total_cmp);
         values
     };
-    let (names, waits): (Vec<f64>, Vec<f64>) = (of(Measure::TopicFollows), of(Measure::TopicWait));
+    let names: Vec<f64> = of(Measure::TopicFollows);
+    let waits: Vec<f64> = of(Measure::TopicWait);
     let taken: f64 = names.len() as f64 * members as f64;
     let at = |values: &[f64], share: f64| {
         values.get((values.len() as f64 * share) as usize).or(values.last()).copied().unwrap_or_default()

@@ -38,7 +38,8 @@ struct Stage {
 
 impl Stage {
     fn begin(name: &'static str, world: &World) -> Self {
-        let (virtual_begun, inputs) = (world.now().since_start(), world.tally().inputs);
+        let virtual_begun = world.now().since_start();
+        let inputs = world.tally().inputs;
         Self { name, begun: Instant::now(), virtual_begun, inputs }
     }
 

@@ -69,7 +69,8 @@ mod tests {
             assert_eq!(addresses.find(addr), Some(HostId::numbered(place)), "{addr}");
         }
         assert_eq!(addresses.find("10.0.0.2:2".parse().unwrap()), None);
-        let (old, new) = (all[1], "10.0.0.9:1".parse().unwrap());
+        let old = all[1];
+        let new = "10.0.0.9:1".parse().unwrap();
         assert!(!addresses.change(HostId::numbered(1), all[2]), "the address is already in use");
         assert!(addresses.change(HostId::numbered(1), new));
         assert_eq!((addresses.find(old), addresses.find(new)), (None, Some(HostId::numbered(1))));

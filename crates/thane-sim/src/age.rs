@@ -164,7 +164,9 @@ impl Aging {
     /// # Errors
     /// If acknowledged data is lost, deleted data returns, or a member does not receive everything.
     pub fn run_month(&mut self, mut on_day: impl FnMut(u32)) -> Result<Month, Violation> {
-        let (mut sums, mut guests, mut idle) = (Month::default(), 0, Vec::new());
+        let mut sums = Month::default();
+        let mut guests = 0;
+        let mut idle = Vec::new();
         self.restart_resident()?;
         if self.away.len() >= AWAY_MONTHS {
             self.return_guest()?;
@@ -301,7 +303,8 @@ impl Aging {
         &mut self,
         mut problem: impl FnMut(&mut Self) -> Result<Option<String>, Violation>,
     ) -> Result<(), Violation> {
-        let (began, mut step) = (self.world.now(), Duration::from_millis(10));
+        let began = self.world.now();
+        let mut step = Duration::from_millis(10);
         while let Some(what) = problem(self)? {
             if self.world.now().since(began) > SETTLING {
                 return Err(self.violation(what));

@@ -86,7 +86,8 @@ pub fn healing_bound(config: &Config, division: &Division) -> Duration {
     let n = division.hosts;
     let delivered = (1.0 - division.loss).max(0.1);
     let dead = division.dead_seeds as f64;
-    let (here, there) = ((division.here as f64 - dead).max(1.0), (n - division.here) as f64);
+    let here = (division.here as f64 - dead).max(1.0);
+    let there = (n - division.here) as f64;
     let met = |a: f64, b: f64, most: f64| a * ((b + dead) / a).min(most) * b / (b + dead);
     let rate = (met(here, there, 1.0) + met(there, here, 1.0)) * delivered.powi(4);
     let mut meetings = config.reconnect_interval.mul_f64(2.0 * LN_FAILURE_ODDS / rate + 2.0);

@@ -138,7 +138,8 @@ impl Fleet {
 
     /// Starts all members at random times within `span`. Initially they know only the seeds.
     pub fn start_cold(&mut self, span: Duration) {
-        let (now, seeds) = (self.world.now(), self.seeds.clone());
+        let now = self.world.now();
+        let seeds = self.seeds.clone();
         let mut starts = Vec::new();
         for host in self.world.hosts() {
             let is_seed = seeds.contains(&self.world.addr(host));
@@ -247,7 +248,8 @@ impl Fleet {
             nodes.iter().find_map(|node| {
                 let is_listed =
                     |it: &&Node| node.member(&it.config().name).is_some_and(|it| it.status == Status::Alive);
-                let (name, live) = (&node.config().name, node.stats().live);
+                let name = &node.config().name;
+                let live = node.stats().live;
                 let is_right = live == nodes.len() && nodes.iter().all(is_listed);
                 (!is_right)
                     .then(|| format!("{name} lists {live} live members, but its cell has {}", nodes.len()))

@@ -168,7 +168,8 @@ impl<O: Observer> World<O> {
         }
         gate.closed_until = None;
         let catching_up = gate.catching_up;
-        let (out, streams) = (std::mem::take(&mut gate.out), std::mem::take(&mut gate.streams));
+        let out = std::mem::take(&mut gate.out);
+        let streams = std::mem::take(&mut gate.streams);
         for (_, output) in out {
             self.put_on_the_wire(process, output);
         }

@@ -127,7 +127,8 @@ impl Division {
         }
         world.run_for(self.lasting);
         world.network_mut().heal();
-        let (healed, bound) = (world.now(), healing_bound(&config, self));
+        let healed = world.now();
+        let bound = healing_bound(&config, self);
         let Some(one) = self.one_since(&mut world, &hosts, healed + bound) else {
             let wrong = self.wrong(&world, &hosts);
             return Err(unhealed(format!("the cluster did not heal within {bound:?}: {wrong}")));

@@ -257,7 +257,8 @@ impl<O: Observer> World<O> {
                 );
             }
             Input::Connected { stream } if driver.hellos.contains_key(&stream) => {
-                let (hello, (conn, _)) = (driver.hellos.remove(&stream)?, *it.streams.get(&stream)?);
+                let hello = driver.hellos.remove(&stream)?;
+                let (conn, _) = *it.streams.get(&stream)?;
                 let stage = Stage::Dialing { stream, hello };
                 driver
                     .handshakes

@@ -57,7 +57,8 @@ impl SimRng {
     /// A sample from the standard normal distribution, using Marsaglia's polar method.
     pub fn normal(&mut self) -> f64 {
         loop {
-            let (x, y) = (2.0 * self.unit() - 1.0, 2.0 * self.unit() - 1.0);
+            let x = 2.0 * self.unit() - 1.0;
+            let y = 2.0 * self.unit() - 1.0;
             let square = x * x + y * y;
             if square > 0.0 && square < 1.0 {
                 return x * (-2.0 * crate::portable::ln(square) / square).sqrt();
@@ -123,7 +124,8 @@ mod tests {
     #[test]
     fn draws_stay_in_their_ranges() {
         let mut rng = SimRng::new(1, "test", 0);
-        let (low, high) = (Duration::from_millis(3), Duration::from_millis(9));
+        let low = Duration::from_millis(3);
+        let high = Duration::from_millis(9);
         for _ in 0..1000 {
             assert!((2..=5).contains(&rng.between(2, 5)));
             assert!((low..=high).contains(&rng.span(low, high)));

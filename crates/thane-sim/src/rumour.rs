@@ -191,7 +191,8 @@ impl Rumour {
 
     /// Runs anti-entropy until every member has the message. Returns the number of periods and of copies sent.
     fn compare(&mut self) -> (Option<u32>, u64) {
-        let (mut lacking, mut sent): (usize, u64) = (self.lacking(), 0);
+        let mut lacking: usize = self.lacking();
+        let mut sent: u64 = 0;
         for period in 0..PERIODS_MAX {
             if lacking == 0 {
                 return (Some(period), sent);

@@ -80,7 +80,8 @@ impl<T> Schedule<T> {
         // Entries whose keys differ from `last` only in lower bits come before entries that differ in a higher bit.
         let list = self.lists.get(self.filled.trailing_zeros() as usize)?;
         let (at, first) = list.iter().enumerate().min_by_key(|(_, entry)| entry.key)?;
-        let (at, first) = (at, *first);
+        let at = at;
+        let first = *first;
         if first.key > until {
             return None;
         }
@@ -124,7 +125,8 @@ mod tests {
         let mut rng = SimRng::new(7, "schedule", 0);
         let mut schedule = Schedule::new();
         let mut expected: BTreeMap<(u64, u64), u64> = BTreeMap::new();
-        let (mut now, mut taken) = (0, 0);
+        let mut now = 0;
+        let mut taken = 0;
         for number in 0..20_000 {
             // Mix events that are due now, soon and in an hour, with many ties.
             let span = [0, 0, 3, 1000, 1_000_000_000, 3_600_000_000_000][rng.between(0, 5)];

@@ -35,7 +35,8 @@ pub struct Shrunk {
 
 impl fmt::Display for Shrunk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (from, to) = (&self.original.scenario, &self.smallest.scenario);
+        let from = &self.original.scenario;
+        let to = &self.smallest.scenario;
         let seed = from.parameters.seed;
         writeln!(
             f,

@@ -291,7 +291,9 @@ impl<O: Observer> World<O> {
         let host = it.hosts[to.index()];
         let is_expired = it.is_expired;
         let Some(end) = it.ends[to.index()].as_ref() else { return };
-        let (process, stream, open) = (end.process, end.stream, end.open);
+        let process = end.process;
+        let stream = end.stream;
+        let open = end.open;
         if is_expired || self.hosts[host.index()].machine_down {
             return;
         }
@@ -351,7 +353,8 @@ impl<O: Observer> World<O> {
         if !std::mem::replace(&mut end.open, false) {
             return;
         }
-        let (process, stream) = (end.process, end.stream);
+        let process = end.process;
+        let stream = end.stream;
         if self.process(process.host) == Some(process) {
             self.give(process.host, Input::Failed { stream, conn, failure });
         }
@@ -404,7 +407,8 @@ impl<O: Observer> World<O> {
         it.pipes[from.index()].waiting.push_back(segment);
         // If the dialer closes early, there is no other end yet.
         if it.ends[Side::Acceptor.index()].is_some() {
-            let (here, there) = (it.hosts[from.index()], it.hosts[from.other().index()]);
+            let here = it.hosts[from.index()];
+            let there = it.hosts[from.other().index()];
             let bytes = bytes + HEADER_BYTES;
             let delay = self.network.stream_delay(&mut self.rng, self.now, here, there, bytes);
             self.keep_moving(conn, from, wait + delay);

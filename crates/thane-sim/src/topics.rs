@@ -29,7 +29,8 @@ impl<O: Observer> World<O> {
         if it.life != process.life || it.paused_until.is_some() {
             return;
         }
-        let (topic, from): (String, StartAt) = (reader.topic.clone(), reader.from);
+        let topic: String = reader.topic.clone();
+        let from: StartAt = reader.from;
         let read = TopicCommand::Read { topic, from, count: u32::MAX, bytes: u32::MAX };
         // The notification may have been for another topic.
         if let Ok(TopicAnswer::Read { items, next }) = node.command_topics(it.clock.shows(self.now), read) {

@@ -593,7 +593,8 @@ impl<O: Observer> World<O> {
         let free = self.addrs.change(host, addr);
         assert!(free, "{addr} is already in use");
         let config = &mut self.hosts[host.index()].config;
-        (config.advertise, config.bind_port) = (addr, addr.port());
+        config.advertise = addr;
+        config.bind_port = addr.port();
         self.command(host, |node, now| node.handle_address_changed(now, addr));
     }
 

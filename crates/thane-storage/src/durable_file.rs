@@ -97,7 +97,8 @@ impl Memory {
         let blocks = offset / BLOCK as u64..end.div_ceil(BLOCK as u64);
         for (number, block) in self.blocks.range(blocks) {
             let begin = number * BLOCK as u64;
-            let (from, until) = (begin.max(offset), (begin + BLOCK as u64).min(end));
+            let from = begin.max(offset);
+            let until = (begin + BLOCK as u64).min(end);
             out[(from - offset) as usize..(until - offset) as usize]
                 .copy_from_slice(&block[(from - begin) as usize..(until - begin) as usize]);
         }
@@ -289,9 +290,11 @@ impl DurableFile {
 
     fn write_part(&self, offset: u64, data: &Bytes) -> Result<(), BackendError> {
         let mut memory = lock(&self.memory);
-        let (mut at, mut rest) = (offset, data.clone());
+        let mut at = offset;
+        let mut rest = data.clone();
         while !rest.is_empty() {
-            let (number, begin) = (at / BLOCK as u64, (at % BLOCK as u64) as usize);
+            let number = at / BLOCK as u64;
+            let begin = (at % BLOCK as u64) as usize;
             let part = rest.split_to((BLOCK - begin).min(rest.len()));
             at += part.len() as u64;
             let block = if part.len() == BLOCK { part } else { self.patched(&memory, number, begin, &part)? };

@@ -210,7 +210,8 @@ impl Shared {
     /// buffer for the whole part long after it was freed.
     fn take(&self, mut part: Range<usize>, last: u64) -> Result<(), redb::Error> {
         let applied = known(&self.database)?.map_or(0, |(_, applied)| applied);
-        let (mut piece, mut size) = (Vec::new(), 0);
+        let mut piece = Vec::new();
+        let mut size = 0;
         for number in applied + 1..=last {
             let record = self.read_next(&mut part, number)?;
             size += record.len();
@@ -220,7 +221,8 @@ impl Shared {
             if size > limit || number == last {
                 let begun = Instant::now();
                 self.transact(&piece.iter().map(Vec::as_slice).collect::<Vec<_>>(), number)?;
-                (piece, size) = (Vec::new(), 0);
+                piece = Vec::new();
+                size = 0;
                 if number < last && !is_urgent {
                     thread::park_timeout(begun.elapsed() * PAUSE_FACTOR);
                 }
@@ -383,7 +385,8 @@ impl Journal {
             self.last += 1;
             return Ok(());
         }
-        let (length, checksum) = (block.len() - HEAD, crc32fast::hash(&block[HEAD..]));
+        let length = block.len() - HEAD;
+        let checksum = crc32fast::hash(&block[HEAD..]);
         let head = Head { number: self.last + 1, length, checksum };
         block[..HEAD].copy_from_slice(&head.bytes(self.shared.id));
         let size = block.len().next_multiple_of(BLOCK);
@@ -413,12 +416,15 @@ impl Journal {
 
     fn begin_half(&mut self, half: usize) {
         let begin = begin_of(half, self.shared.size);
-        (self.half, self.fresh) = (half, begin..begin);
+        self.half = half;
+        self.fresh = begin..begin;
     }
 
     /// Starts a checkpoint of the fresh records, after any checkpoint that is still running.
     fn spawn_checkpoint(&mut self, finish: impl Finish) -> Result<(), redb::Error> {
-        let (shared, last, part) = (Arc::clone(&self.shared), self.last, self.fresh.clone());
+        let shared = Arc::clone(&self.shared);
+        let last = self.last;
+        let part = self.fresh.clone();
         // If the thread cannot start, this journal must keep the handle of the earlier one.
         let (hand_over, earlier) = mpsc::channel();
         let delay = self.checkpoint_delay;
@@ -660,7 +666,8 @@ fn new_records(halves: &[u8], id: u64, last: u64) -> Result<Vec<&[u8]>, JournalE
 
 /// The valid records at the start of a half. Older or incomplete records may follow.
 fn records(half: &[u8], id: u64) -> Vec<(u64, &[u8])> {
-    let (mut at, mut records) = (0, Vec::new());
+    let mut at = 0;
+    let mut records = Vec::new();
     while let Some(head) = half.get(at..).and_then(|rest: &[u8]| Head::read(rest, id))
         && records.last().is_none_or(|(number, _)| number + 1 == head.number)
         && let Some(record) = half.get(at + HEAD..(at + HEAD).saturating_add(head.length))

@@ -344,7 +344,8 @@ fn acknowledged_writes_survive_a_power_loss_and_are_atomic() {
 
 #[test]
 fn acknowledged_writes_survive_failed_syncs_full_disks_restarts_and_power_losses() {
-    let (mut failures, mut mended) = (0, 0);
+    let mut failures = 0;
+    let mut mended = 0;
     for seed in 0..SEEDS {
         let mut rng = SimRng::new(seed, "failures", 0);
         let mut disk = Disk::new(seed);
@@ -354,7 +355,8 @@ fn acknowledged_writes_survive_failed_syncs_full_disks_restarts_and_power_losses
             // The disk works, fails intermittently, or always fails.
             let failing = [0.0, 0.0, 0.05, 0.5, 1.0][rng.between(0, 4)];
             let is_full = rng.chance(0.2);
-            (disk.contents().failing, disk.contents().is_full) = (failing, is_full);
+            disk.contents().failing = failing;
+            disk.contents().is_full = is_full;
             let mut has_failed = false;
             for _ in 0..rng.between(1, 40) {
                 let Some(open) = &mut storage else { break };
@@ -365,7 +367,8 @@ fn acknowledged_writes_survive_failed_syncs_full_disks_restarts_and_power_losses
                     }
                     Err(problem) => {
                         assert!(!problem.contains("cannot be read"), "seed {seed}: {problem}");
-                        (has_failed, failures) = (true, failures + 1);
+                        has_failed = true;
+                        failures = failures + 1;
                     }
                 }
             }
@@ -402,7 +405,8 @@ fn acknowledged_writes_survive_failed_syncs_full_disks_restarts_and_power_losses
                 "seed {seed}: a healthy disk was rejected"
             );
         }
-        (disk.contents().failing, disk.contents().is_full) = (0.0, false);
+        disk.contents().failing = 0.0;
+        disk.contents().is_full = false;
         let mut open = storage.take().unwrap_or_else(|| disk.open());
         // The first write after a failure may still report it.
         let written = (0..2).any(|_| open.write(&[change(last + 1)]).is_ok());
@@ -419,7 +423,8 @@ fn a_background_commit_is_atomic_and_loses_nothing_when_the_disk_or_the_power_fa
     const LARGE: u8 = LAYER + 1;
     let mut failures = 0;
     for seed in 0..2 * SEEDS {
-        let (mut rng, disk) = (SimRng::new(seed, "background", 0), Disk::new(seed));
+        let mut rng = SimRng::new(seed, "background", 0);
+        let disk = Disk::new(seed);
         let mut storage = disk.open();
         if rng.chance(0.5) {
             disk.contents().left = rng.between(1, 200);
@@ -442,8 +447,10 @@ fn a_background_commit_is_atomic_and_loses_nothing_when_the_disk_or_the_power_fa
             }
             last += 1;
             if rng.chance(0.2) {
-                let (key, value) = (Bytes::copy_from_slice(&last.to_be_bytes()), vec![7; 100_000].into());
-                let (mut record, done) = (Vec::new(), done.clone());
+                let key = Bytes::copy_from_slice(&last.to_be_bytes());
+                let value = vec![7; 100_000].into();
+                let mut record = Vec::new();
+                let done = done.clone();
                 write_changes(
                     &mut Writer::rpc(&mut record),
                     &[Changes::new(LARGE, vec![Change::Put { key, value }])],
@@ -492,7 +499,8 @@ const LOST_MAX: u64 = 9;
 
 #[test]
 fn any_damage_is_an_error_that_names_the_file_or_does_no_harm() {
-    let (mut refused, mut harmless) = (0, 0);
+    let mut refused = 0;
+    let mut harmless = 0;
     for seed in 0..10 * SEEDS {
         let mut rng = SimRng::new(seed, "damage", 0);
         let mut disk = Disk::new(seed);
@@ -538,7 +546,8 @@ fn without_room_for_a_new_file_the_old_one_stays_as_it_is() {
     (1..=20).for_each(|number| storage.write(&[change(number)]).unwrap());
     disk.contents().failing = 1.0;
     storage.write(&[change(21)]).unwrap_err();
-    (disk.contents().failing, disk.contents().is_full) = (0.0, true);
+    disk.contents().failing = 0.0;
+    disk.contents().is_full = true;
     let before = disk.contents().names;
     for _ in 0..3 {
         let problem = storage.write(&[change(21)]).unwrap_err();

@@ -44,7 +44,8 @@ fn read_changes(record: &[u8]) -> Result<Vec<(u8, Vec<Recorded<'_>>)>, DecodeErr
 
 fn read_change<'a>(r: &mut Reader<'a>) -> Result<Recorded<'a>, DecodeError> {
     let is_put = r.bool("change")?;
-    let (key, value) = (r.bytes("key")?.unwrap_or_default(), r.bytes("value")?.unwrap_or_default());
+    let key = r.bytes("key")?.unwrap_or_default();
+    let value = r.bytes("value")?.unwrap_or_default();
     Ok(if is_put { Recorded::Put { key, value } } else { Recorded::Remove { from: key, until: value } })
 }
 
@@ -73,7 +74,8 @@ fn apply_all(table: &mut Table<'_>, mut changes: &[Recorded<'_>]) -> Result<(), 
 /// Inserts leading rows for as long as they are new and adjacent in the table, as in a bulk copy. Returns their number.
 fn insert_run(table: &mut Table<'_>, changes: &[Recorded<'_>]) -> Result<usize, redb::Error> {
     let Some(Recorded::Put { key: first, .. }) = changes.first() else { return Ok(0) };
-    let (mut cursor, mut inserted) = (table.lower_bound_mut(Bound::Included(first))?, 0);
+    let mut cursor = table.lower_bound_mut(Bound::Included(first))?;
+    let mut inserted = 0;
     while let Some(Recorded::Put { key, value }) = changes.get(inserted) {
         match cursor.insert_before(key, value) {
             Ok(()) => inserted += 1,
@@ -110,7 +112,8 @@ mod tests {
     fn runs_of_new_rows_overwrites_and_removals_take_effect_in_order() {
         let key = |number: usize| Bytes::from(format!("{number:04}"));
         for seed in 0..20 {
-            let (mut rng, mut model) = (SimRng::new(seed, "records", 0), BTreeMap::new());
+            let mut rng = SimRng::new(seed, "records", 0);
+            let mut model = BTreeMap::new();
             let mut changes = Vec::new();
             for run in 0..30 {
                 let first = rng.below(2000);

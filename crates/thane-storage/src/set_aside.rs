@@ -22,7 +22,8 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Copies all rows to a new directory, moves the voter's files there, and returns its path.
 pub(crate) fn set_aside(data: &mut DataDir, label: &str) -> Result<PathBuf, Error> {
     let home = data.path.parent().unwrap_or(Path::new(".")).to_owned();
-    let (copies, partial) = (home.join(DIRECTORY), home.join(DIRECTORY).join(PARTIAL));
+    let copies = home.join(DIRECTORY);
+    let partial = home.join(DIRECTORY).join(PARTIAL);
     let failed = |error: io::Error| Error::internal(format!("cannot write to {}: {error}", copies.display()));
     make_directory(&partial).map_err(failed)?;
     // An interrupted attempt may have left rows, which are copied again, and voter files, which must stay.

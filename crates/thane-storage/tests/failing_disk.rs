@@ -94,7 +94,8 @@ async fn messages_are_acknowledged_after_the_write_and_share_it() {
     node.create_topic("jobs", [("order", "sender")]).await.unwrap();
     let mut publishers = tokio::task::JoinSet::new();
     for number in 0..50 {
-        let (topic, writes) = (node.topic("jobs"), writes.clone());
+        let topic = node.topic("jobs");
+        let writes = writes.clone();
         publishers.spawn(async move {
             let payload = format!("job {number};");
             topic.publish(payload.clone()).await.unwrap();

@@ -257,7 +257,8 @@ impl FlagSet {
             .iter()
             .map(|flag| Entry { name: flag.name, value: flag.default.clone(), is_set: false })
             .collect();
-        let (mut at, mut places) = (0, Vec::new());
+        let mut at = 0;
+        let mut places = Vec::new();
         let mut has_doubtful_payload = false;
         while let Some(argument) = arguments.get(at) {
             if self.placement == Placement::AroundPayload && places.len() == 1 {
@@ -463,7 +464,8 @@ impl Entry {
         let is_bool = matches!(self.value, Value::Bool(_));
         self.is_set = true;
         self.value.set(text).map_err(|reason| {
-            let (name, value) = (self.name.to_owned(), text.to_owned());
+            let name = self.name.to_owned();
+            let value = text.to_owned();
             if is_bool {
                 FlagError::InvalidBool { name, value, reason }
             } else {
@@ -565,7 +567,8 @@ impl Parsed {
     pub fn with_string(&self, name: &str, value: &str) -> Self {
         let mut parsed = self.clone();
         for entry in parsed.entries.iter_mut().filter(|entry| entry.name == name) {
-            (entry.value, entry.is_set) = (Value::Text(value.to_owned()), true);
+            entry.value = Value::Text(value.to_owned());
+            entry.is_set = true;
         }
         parsed
     }

@@ -85,7 +85,8 @@ pub fn port(text: &str) -> anyhow::Result<u16> {
 fn port_of(services: &str, wanted: &str) -> Option<u16> {
     services.lines().find_map(|line| {
         let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
-        let (name, port) = (words.next()?, words.next()?);
+        let name = words.next()?;
+        let port = words.next()?;
         let is_wanted = name == wanted || words.any(|alias| alias == wanted);
         is_wanted.then(|| port.split('/').next()?.parse().ok()).flatten()
     })

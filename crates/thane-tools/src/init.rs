@@ -49,7 +49,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         [directory] if !directory.is_empty() => Path::new(directory),
         _ => return Err(Failure::Usage("Specify exactly one directory.")),
     };
-    let (wanted, seeds) = (wanted_hosts(parsed)?, seeds(parsed)?);
+    let wanted = wanted_hosts(parsed)?;
+    let seeds = seeds(parsed)?;
     let existing = Cluster::read(directory)?;
     let present = existing.as_ref().map_or(&[][..], |cluster| &cluster.hosts);
     let hosts = host::missing(wanted, present)?;

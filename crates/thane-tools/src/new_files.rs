@@ -31,7 +31,8 @@ pub(crate) enum Access {
 /// A message for the user.
 pub(crate) fn create(directory: &Path, files: &[NewFile]) -> anyhow::Result<()> {
     let missing = directory.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists());
-    let (directories, mut created) = (missing.collect::<Vec<_>>(), Vec::new());
+    let directories = missing.collect::<Vec<_>>();
+    let mut created = Vec::new();
     let failed =
         |path: &Path, error: io::Error| anyhow!("Cannot write {}: {}", path.display(), error_text(&error));
     let mut write_all = || {

@@ -28,7 +28,8 @@ pub(crate) fn compress(message: &[u8]) -> Vec<u8> {
 
 /// Decodes the body of a compress message and returns its LZW data.
 pub(crate) fn decode(body: &[u8]) -> Result<Cow<'_, [u8]>, PacketError> {
-    let (mut algorithm, mut lzw) = (0, None);
+    let mut algorithm = 0;
+    let mut lzw = None;
     fields!(Reader::new(body), "compress", |r, key| {
         "Algo" => algorithm = r.u8(key)?,
         "Buf" => lzw = r.bytes_cow(key)?,

@@ -93,7 +93,8 @@ mod tests {
     fn the_short_form_is_read_as_it_was_written_and_written_as_it_was_read() {
         let coordinate =
             Coordinate { vec: vec![0.012_345, -3.0e-5, 0.0], error: 0.7, adjustment: -1e-4, height: 1e-5 };
-        let (mut once, mut twice) = (Vec::new(), Vec::new());
+        let mut once = Vec::new();
+        let mut twice = Vec::new();
         coordinate.encode_short(&mut once);
         assert_eq!(once.len(), 1 + 6 * 4);
         let read = Coordinate::decode_ack(&once).unwrap().unwrap();

@@ -250,7 +250,8 @@ impl Rest {
     fn state(&mut self) -> Result<PushPull, DecodeError> {
         let count = self.length()?;
         let records = self.list(1)?;
-        let (mut at, mut found) = (0, 0);
+        let mut at = 0;
+        let mut found = 0;
         while at < records.len() {
             let length = Skipper::new().advance(&records[at..])?;
             check_count("record in a state exchange", length, STREAM_VALUE_BYTES_MAX)?;
@@ -275,8 +276,9 @@ mod tests {
         let digest = Digest { members: 1, clocks: [2, 3, u64::MAX], event_times: 5..7, events: 6 };
         let mut records = Vec::new();
         for name in ["a", "b"] {
-            let (addr, state, versions) =
-                (&[127, 0, 0, 1][..], NodeStateKind::Alive, &[1, 5, 2, 2, 5, 4, 3][..]);
+            let addr = &[127, 0, 0, 1][..];
+            let state = NodeStateKind::Alive;
+            let versions = &[1, 5, 2, 2, 5, 4, 3][..];
             NodeState { name, addr, port: 7946, meta: None, incarnation: 1, state, versions }
                 .encode(&mut records);
         }

@@ -45,7 +45,8 @@ impl<'a> Filter<'a> {
                 Ok(Self::Nodes(names.into_iter().filter_map(|name| std::str::from_utf8(name).ok()).collect()))
             }
             TAG => {
-                let (mut tag, mut expr) = ("", "");
+                let mut tag = "";
+                let mut expr = "";
                 fields!(reader, "tag filter", |r, key| {
                     "Tag" => tag = r.str(key)?,
                     "Expr" => expr = r.str(key)?,

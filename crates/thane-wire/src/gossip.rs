@@ -435,7 +435,9 @@ pub(crate) fn decode_accusation<'a>(
     what: &'static str,
     body: &'a [u8],
 ) -> Result<(u32, &'a str, &'a str), DecodeError> {
-    let (mut incarnation, mut node, mut from) = (0, "", "");
+    let mut incarnation = 0;
+    let mut node = "";
+    let mut from = "";
     fields!(Reader::new(body), what, |r, key| {
         "Incarnation" => incarnation = r.u32(key)?,
         "Node" => node = r.str(key)?,

@@ -23,7 +23,8 @@ macro_rules! fields {
     ($reader:expr, $what:expr, |$r:ident, $key:pat_param| { $($name:expr => $read:expr,)+ }) => {{
         const NAMES: &[&str] = &[$($name),+];
         $reader.fields($what, NAMES, |index, $r| {
-            let ($key, mut rows) = (NAMES[index], 0..);
+            let $key = NAMES[index];
+            let mut rows = 0..;
             $(if rows.next() == Some(index) {
                 $read;
             })+
@@ -691,7 +692,8 @@ mod tests {
     fn the_dialects_differ_in_text_and_bytes_alone() {
         for length in [0, 31, 32, 255, 256, 65_535, 65_536] {
             let text = "x".repeat(length);
-            let (mut gossip, mut rpc) = (Vec::new(), Vec::new());
+            let mut gossip = Vec::new();
+            let mut rpc = Vec::new();
             Writer::gossip(&mut gossip).str(&text).bytes(text.as_bytes());
             Writer::rpc(&mut rpc).str(&text).bytes(text.as_bytes());
             let marker = |bytes: &[u8]| (bytes[0], bytes[bytes.len() / 2]);
@@ -743,7 +745,8 @@ mod tests {
     #[test]
     fn structs_are_read_from_maps_arrays_and_nil() {
         let read = |bytes: &[u8]| -> Result<(u64, String), DecodeError> {
-            let (mut n, mut s) = (0, "");
+            let mut n = 0;
+            let mut s = "";
             let mut reader = Reader::new(bytes);
             reader.fields("pair", &["N", "S"], |index, r| {
                 match index {

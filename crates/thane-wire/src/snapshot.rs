@@ -249,7 +249,9 @@ impl Replay {
             Line::Leave if rejoin_after_leave => {}
             Line::Leave => {
                 self.alive.clear();
-                (self.clock, self.event_clock, self.query_clock) = (0, 0, 0);
+                self.clock = 0;
+                self.event_clock = 0;
+                self.query_clock = 0;
             }
             Line::Coordinate(_) | Line::Comment(_) => {}
         }

@@ -345,7 +345,8 @@ impl StreamDecoder {
         Ok(match bytes[0] {
             kind::PUSH_PULL => {
                 let records_len = body.len() - progress.header.user_state_len;
-                let (nodes, user_state) = (body.slice(..records_len), body.slice(records_len..));
+                let nodes = body.slice(..records_len);
+                let user_state = body.slice(records_len..);
                 StreamMessage::PushPull(PushPull { header: progress.header, nodes, user_state })
             }
             kind::USER => StreamMessage::User(body),
@@ -401,7 +402,8 @@ impl Progress {
             self.step = match self.step {
                 Step::Type => {
                     let &first = bytes.first().ok_or(DecodeError::Truncated)?;
-                    (self.at, self.parts_at) = (1, 1);
+                    self.at = 1;
+                    self.parts_at = 1;
                     first_step(role, first)?
                 }
                 Step::Value => {
@@ -511,7 +513,8 @@ impl Codec {
         let length = u32::try_from(sealed_len).expect("a frame's length fits in 32 bits");
         out.extend_from_slice(&length.to_be_bytes());
         let associated = [&out[frame_at..], self.config().label.as_bytes()].concat();
-        let (keyring, version) = (&self.config().keyring, self.envelope_version());
+        let keyring = &self.config().keyring;
+        let version = self.envelope_version();
         envelope::seal(keyring, version, nonce, &associated, message, &mut out);
         out
     }

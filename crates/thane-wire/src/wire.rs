@@ -253,7 +253,8 @@ pub fn is_set<T: Default + PartialEq>(value: &T) -> bool {
 pub const fn are_in_order(keys: &[&str]) -> bool {
     let mut at = 1;
     while at < keys.len() {
-        let (one, next) = (keys[at - 1].as_bytes(), keys[at].as_bytes());
+        let one = keys[at - 1].as_bytes();
+        let next = keys[at].as_bytes();
         let mut same = 0;
         while same < one.len() && same < next.len() && one[same] == next[same] {
             same += 1;

@@ -78,7 +78,8 @@ fn a_label_header_is_removed_and_a_broken_one_is_refused() {
 /// the label.
 #[test]
 fn a_stream_begins_with_the_label_of_the_dialer_and_its_reply_has_none() {
-    let (codec, message) = (labelled("foo"), user(b"hello"));
+    let codec = labelled("foo");
+    let message = user(b"hello");
     let sealed = codec.seal_stream(Role::Dialer, &message, NONCE);
     assert_eq!(sealed, [b"\xf4\x03foo", &message[..]].concat());
     let expected = Ok(Some(StreamMessage::User(b"hello"[..].to_vec().into())));
@@ -97,7 +98,8 @@ fn a_stream_begins_with_the_label_of_the_dialer_and_its_reply_has_none() {
 /// memberlist: `keyring_test.go`, `TestKeyRing_MultiKeyEncryptDecrypt`.
 #[test]
 fn any_installed_key_decrypts_until_it_is_removed() {
-    let (old, new) = (Key::new(&[1; 16]).unwrap(), Key::new(&[2; 32]).unwrap());
+    let old = Key::new(&[1; 16]).unwrap();
+    let new = Key::new(&[2; 32]).unwrap();
     let message = [kind::USER, 5];
     let sealed_old = with_keys(&[&old]).seal_packet(&[message], Checksum::Omit, NONCE);
     let mut both = with_keys(&[&new, &old]);
@@ -170,7 +172,8 @@ fn a_checksum_costs_five_bytes_and_finds_any_change() {
 /// memberlist: `util_test.go`, `TestMakeCompoundMessage`, `TestDecodeCompoundMessage`, `_NumberOfPartsOverflow`, `_Trunc`.
 #[test]
 fn a_compound_costs_two_bytes_and_two_for_each_part_and_what_is_cut_off_is_lost() {
-    let (codec, part) = (labelled(""), [kind::USER, 4, 5]);
+    let codec = labelled("");
+    let part = [kind::USER, 4, 5];
     let sealed = codec.seal_packet(&[part, part, part], Checksum::Omit, NONCE);
     assert_eq!(sealed.len(), 3 * part.len() + 3 * 2 + 2);
     let opened = codec.open_packet(sealed.clone().into()).unwrap();

@@ -37,7 +37,8 @@ impl Parts {
     fn messages(&self) -> Vec<Message<'_>> {
         let Self { names: [node, from], bytes: [addr, target, versions], meta, numbers, flag } = self;
         let (seq, port, _) = *numbers;
-        let (incarnation, meta) = (seq, meta.as_deref());
+        let incarnation = seq;
+        let meta = meta.as_deref();
         let source = Ping { seq, node, source_addr: addr, source_port: port, source_node: from };
         vec![
             Message::Ping(source),

@@ -64,7 +64,8 @@ struct Understood {
 /// Replays a conversation, splitting each chunk into pieces of at most `piece` bytes. `check` receives the messages
 /// from each of the agent's chunks.
 fn play(conversation: &Conversation, piece: usize, mut check: impl FnMut(&Chunk, &[Incoming])) -> Understood {
-    let (mut agent, mut client) = (RequestDecoder::new(), ResponseDecoder::new());
+    let mut agent = RequestDecoder::new();
+    let mut client = ResponseDecoder::new();
     let mut understood = Understood::default();
     for chunk in &conversation.chunks {
         let before = understood.incoming.len();
@@ -363,7 +364,8 @@ fn odd_requests_are_refused_where_serf_refuses_them() {
         // Serf closes the connection if it gets binary data for a string, but Thane accepts it.
         listed += usize::from(["edge_bin_for_string", "edge_str_bin"].contains(&&*conversation.name));
     }
-    let (cases, same) = (all.len(), all.len() - listed);
+    let cases = all.len();
+    let same = all.len() - listed;
     eprintln!("compat: RPC requests, sensible and odd | cases={cases} same={same} listed={listed}");
 }
 

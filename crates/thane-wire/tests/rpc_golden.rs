@@ -257,10 +257,12 @@ fn hash(sum: u64, bytes: &[u8]) -> u64 {
 
 #[test]
 fn requests_keep_their_bytes() {
-    let (mut drawn, mut sums) = (Drawn(1), BTreeMap::new());
+    let mut drawn = Drawn(1);
+    let mut sums = BTreeMap::new();
     for request in (0..VALUES).flat_map(|_| requests(&mut drawn)) {
         let command = request.command();
-        let (mut bytes, mut header) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut header = Vec::new();
         request.encode(7, &mut bytes);
         RequestHeader { command: command.clone(), seq: 7 }.encode(&mut header);
         let sum = sums.entry(command.name().to_owned()).or_insert(0xcbf2_9ce4_8422_2325);
@@ -285,7 +287,8 @@ fn requests_keep_their_bytes() {
 
 #[test]
 fn answers_keep_their_bytes() {
-    let (mut drawn, mut sums) = (Drawn(2), BTreeMap::new());
+    let mut drawn = Drawn(2);
+    let mut sums = BTreeMap::new();
     for (command, body) in (0..VALUES).flat_map(|_| answers(&mut drawn)) {
         let mut bytes = Vec::new();
         body.encode(&mut bytes);

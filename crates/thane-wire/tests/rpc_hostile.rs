@@ -30,7 +30,8 @@ const COMMANDS: [&str; 20] = [
 ];
 
 fn requests(bytes: &[u8], piece: usize) -> (Vec<(u64, Request)>, bool) {
-    let (mut agent, mut all) = (RequestDecoder::new(), Vec::new());
+    let mut agent = RequestDecoder::new();
+    let mut all = Vec::new();
     for bytes in bytes.chunks(piece) {
         agent.push(bytes);
         loop {
@@ -45,7 +46,8 @@ fn requests(bytes: &[u8], piece: usize) -> (Vec<(u64, Request)>, bool) {
 }
 
 fn incoming(bytes: &[u8], piece: usize) -> (Vec<Incoming>, bool) {
-    let (mut client, mut all) = (ResponseDecoder::new(), Vec::new());
+    let mut client = ResponseDecoder::new();
+    let mut all = Vec::new();
     for (seq, name) in (0..).zip(COMMANDS) {
         client.expect(seq, Command::from_name(name));
     }

@@ -243,7 +243,8 @@ fn sixteen_tags() -> Tags {
 #[test]
 fn tags_are_written_and_read_as_serf_does() {
     let all = vectors(include_str!("vectors/serf/tags.json"));
-    let (written, read) = (all["encode"].as_array().unwrap(), all["decode"].as_array().unwrap());
+    let written = all["encode"].as_array().unwrap();
+    let read = all["decode"].as_array().unwrap();
     for case in written {
         // In Serf protocol version 2, the metadata is just the role. Thane only decodes that form.
         if case["protocol_version"] == 2 {
@@ -321,7 +322,8 @@ fn names_that_are_not_utf8_do_not_spoil_a_node_filter() {
 #[test]
 fn coordinates_travel_in_acknowledgements_as_serf_sends_them() {
     let all = vectors(include_str!("vectors/serf/coordinate_payloads.json"));
-    let (written, read) = (all["vectors"].as_array().unwrap(), all["handle"].as_array().unwrap());
+    let written = all["vectors"].as_array().unwrap();
+    let read = all["handle"].as_array().unwrap();
     for case in written {
         let recorded = case["hex"].as_str().unwrap();
         let coordinate = Coordinate::decode_ack(&unhex(recorded)).unwrap().unwrap();
@@ -380,7 +382,8 @@ fn check_session_fields(message: &SerfMessage<'_>, decoded: &Value) {
             assert!(relay.dest.is_some());
         }
         SerfMessage::PushPull(state) => {
-            let (read, slots) = (push_pull_json(state), state.events.as_ref().unwrap());
+            let read = push_pull_json(state);
+            let slots = state.events.as_ref().unwrap();
             for field in ["LTime", "StatusLTimes", "LeftMembers", "EventLTime", "QueryLTime"] {
                 assert_eq!(read[field], decoded[field]);
             }

@@ -197,8 +197,10 @@ mod tests {
 
     #[test]
     fn a_replacement_is_selected_like_the_lost_address() {
-        let (bridge, v6) = (interface("docker0", "172.17.0.1"), interface("eth0", "2001:db8::1"));
-        let (eth, wifi) = (interface("eth0", "10.0.0.6"), interface("wlan0", "192.168.1.9"));
+        let bridge = interface("docker0", "172.17.0.1");
+        let v6 = interface("eth0", "2001:db8::1");
+        let eth = interface("eth0", "10.0.0.6");
+        let wifi = interface("wlan0", "192.168.1.9");
         let selector = |text: &str| Choice::Selector(text.to_owned());
         for (case, choice, interfaces, route, expected) in [
             ("a new lease", Choice::Private, vec![&bridge, &eth], None, Some("10.0.0.6")),

@@ -366,7 +366,8 @@ impl Builder {
     /// and only its owner can read it. Requires [`Builder::operator_keys`] and the `identity` Cargo feature. Without
     /// [`Builder::storage`], a restarted node learns of revocations only from other members. Default: [`Mode::Off`].
     pub fn identity(mut self, mode: Mode, path: impl Into<PathBuf>) -> Self {
-        (self.layers.identity.mode, self.layers.identity.path) = (mode, path.into());
+        self.layers.identity.mode = mode;
+        self.layers.identity.path = path.into();
         self
     }
 
@@ -589,7 +590,8 @@ impl Builder {
         let networks = self.resolve_networks(advertise, sockets.addr.port()).await?;
         let snapshot = self.open_snapshot().await?;
         let keyring = self.keyring_file.take();
-        let (record, record_limit) = (self.record.take(), self.record_limit);
+        let record = self.record.take();
+        let record_limit = self.record_limit;
         let seeds = std::mem::take(&mut self.seeds);
         let mut layers = std::mem::take(&mut self.layers);
         let cell = self.assign_cell(&name).map_err(|wrong| StartError::Config(vec![wrong]))?;
@@ -625,7 +627,8 @@ impl Builder {
             Some(spec) => {
                 let mut cell =
                     Cell::assign(spec, member).map_err(|error| wrong(format!("{spec:?}"), error.rule))?;
-                (cell.fleet, cell.is_gateway) = (self.fleet.clone(), self.cell_gateway);
+                cell.fleet = self.fleet.clone();
+                cell.is_gateway = self.cell_gateway;
                 Ok(Some(cell))
             }
         }
@@ -651,7 +654,8 @@ impl Builder {
     }
 
     async fn open_snapshot(&mut self) -> Result<Option<snapshot::Opened>, StartError> {
-        let (is_required, rejoin_after_leave) = (self.snapshot_path.is_some(), self.rejoin_after_leave);
+        let is_required = self.snapshot_path.is_some();
+        let rejoin_after_leave = self.rejoin_after_leave;
         let Some(path) = self.snapshot_path.take().or(self.fallback_snapshot_path.take()) else {
             return Ok(None);
         };

@@ -356,10 +356,12 @@ impl Node {
                 .await
                 .map_err(|error| CallError::NotSent(error.to_string()))?;
         }
-        let (calls, (reply, answer)) = (self.feature::<PendingCalls>(), oneshot::channel());
+        let calls = self.feature::<PendingCalls>();
+        let (reply, answer) = oneshot::channel();
         let waits: Waits<'_> = if member == self.name() {
             let by: String = member.to_owned();
-            let (role, back) = (self.enforced_role(), Some(Back::Own(reply)));
+            let role = self.enforced_role();
+            let back = Some(Back::Own(reply));
             calls.ask_service(service, Call { by, body, role, back });
             Waits { calls, id: 0 }
         } else {

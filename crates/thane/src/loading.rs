@@ -17,7 +17,8 @@ pub(crate) async fn wait<Pause: Future<Output = Option<()>>>(
     ensure_loaded: impl Fn() -> Result<(), Error>,
     pause_until: impl Fn(Instant) -> Pause,
 ) -> Result<(), Error> {
-    let (mut begun, mut intervals) = (None, CHECK_INTERVALS);
+    let mut begun = None;
+    let mut intervals = CHECK_INTERVALS;
     while let Err(loading) = ensure_loaded() {
         let now = Instant::now();
         if now - *begun.get_or_insert(now) >= limit {

@@ -28,7 +28,8 @@ impl MemberFilter {
         };
         let unless_empty =
             |expression: &str| (!expression.is_empty()).then(|| compile(expression)).transpose();
-        let (name, status) = (unless_empty(&self.name)?, unless_empty(&self.status)?);
+        let name = unless_empty(&self.name)?;
+        let status = unless_empty(&self.status)?;
         let tags = self.tags.iter().map(|(key, expression)| compile(expression).map(|it| (key.clone(), it)));
         let tags = tags.collect::<Result<Vec<_>, _>>()?;
         Ok(move |member: &Member| {

@@ -162,7 +162,8 @@ impl Node {
 
     async fn join_given(&self, given: Vec<String>, replay: Replay) -> Result<JoinReport, JoinError> {
         // Resolve on the node's runtime, because the caller may have a different runtime or none.
-        let (resolver, port) = (self.inner.resolver.clone(), self.local_addr().port());
+        let resolver = self.inner.resolver.clone();
+        let port = self.local_addr().port();
         let resolved = async move { addr::resolve_join(&resolver, &given, port).await };
         let (targets, mut failed) =
             self.inner.runtime.spawn(resolved).await.map_err(|_ended| JoinError::Stopped)?;
@@ -334,7 +335,8 @@ impl Node {
         coalesce: Coalesce,
     ) -> Result<u64, CommandError> {
         self.ensure_admitted()?;
-        let (payload, coalesce): (Bytes, bool) = (payload.into(), coalesce == Coalesce::Yes);
+        let payload: Bytes = payload.into();
+        let coalesce: bool = coalesce == Coalesce::Yes;
         let send = async || {
             let event = Input::UserEvent { name: name.to_owned(), payload: payload.clone(), coalesce };
             Some(match self.submit(event).await? {
@@ -577,7 +579,8 @@ impl Node {
     ///
     /// Each member measures one round trip per probe interval, so an estimate takes a few dozen intervals to converge.
     pub async fn rtt(&self, a: &str, b: &str) -> Option<Duration> {
-        let (a, b) = (a.to_owned(), b.to_owned());
+        let a = a.to_owned();
+        let b = b.to_owned();
         let both = self.read(move |core| Some((core.cached_coordinate(&a)?, core.cached_coordinate(&b)?)));
         let (a, b) = both.await.flatten()?;
         vivaldi::distance(&a, &b)

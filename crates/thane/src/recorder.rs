@@ -173,7 +173,8 @@ impl Recorder {
             self.state = None;
             self.unrecorded = 1;
         } else if state.bytes + state.piece.len() as u64 >= state.limit {
-            let (path, limit) = (state.path.display(), state.limit);
+            let path = state.path.display();
+            let limit = state.limit;
             tracing::warn!(target: "thane::driver", kind = "recording_full", "the recording {path} has reached \
                  its limit of {limit} bytes; recording has stopped, but the node keeps running");
             self.end(End::SizeLimit);

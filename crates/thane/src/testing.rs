@@ -82,7 +82,9 @@ impl Network {
     /// # Panics
     /// Outside a Tokio runtime.
     pub fn new(seed: u64) -> Self {
-        let (links, sites, directory) = (Links::start(seed), Mutex::default(), OnceLock::new());
+        let links = Links::start(seed);
+        let sites = Mutex::default();
+        let directory = OnceLock::new();
         Self(Arc::new(Shared { seed, start: Instant::now(), links, sites, directory }))
     }
 

@@ -57,7 +57,8 @@ impl WritePacer {
     /// Makes the next write skip its pause. Call this before the change, since its write can begin immediately.
     pub(crate) fn expedite(&self) {
         let mut state = lock(&self.state);
-        (state.is_awaited, state.unread_since) = (true, None);
+        state.is_awaited = true;
+        state.unread_since = None;
         if state.is_pausing {
             self.changed.notify_one();
         }
@@ -104,7 +105,8 @@ mod tests {
 
     #[test]
     fn the_gap_grows_only_during_a_long_burst_that_has_no_reader() {
-        let (pacer, mut now) = (WritePacer::default(), Instant::now());
+        let pacer = WritePacer::default();
+        let mut now = Instant::now();
         assert_eq!(write(&pacer, &mut now), Duration::ZERO);
         let burst = |now: &mut Instant| {
             let pauses: Vec<_> = (0..200).map(|_| write(&pacer, now)).collect();
@@ -123,7 +125,8 @@ mod tests {
 
     #[test]
     fn a_caller_ends_the_current_pause_and_skips_the_next() {
-        let (pacer, mut now) = (WritePacer::default(), Instant::now());
+        let pacer = WritePacer::default();
+        let mut now = Instant::now();
         write(&pacer, &mut now);
         assert!(lock(&pacer.state).begin(now));
         pacer.expedite();

@@ -22,7 +22,8 @@ async fn start(name: &str, coordinates: bool) -> Node {
 
 #[tokio::test(flavor = "current_thread")]
 async fn members_that_probe_each_other_know_how_far_apart_they_are() {
-    let (web, db) = (start("web", true).await, start("db", true).await);
+    let web = start("web", true).await;
+    let db = start("db", true).await;
     assert_eq!(web.coordinate().await, web.cached_coordinate("web").await);
     assert_eq!(web.rtt("web", "db").await, None, "no other member is known yet");
     web.join([db.local_addr().to_string()]).await.unwrap();

@@ -77,9 +77,11 @@ fn local_addresses_are_accepted_in_all_forms() {
 #[tokio::test]
 async fn peer_addresses_are_accepted_in_all_forms() {
     let start = async |name: &str| Node::builder().name(name).bind("127.0.0.1:0").start().await.unwrap();
-    let (node, other) = (start("a").await, start("b").await);
+    let node = start("a").await;
+    let other = start("b").await;
     let addr = other.local_addr();
-    let (text, port) = (addr.to_string(), addr.port());
+    let text = addr.to_string();
+    let port = addr.port();
     let texts = vec![text.clone()];
     let ip: IpAddr = addr.ip();
     let one = |report: Result<JoinReport, JoinError>| assert_eq!(report.unwrap().contacted, 1);
@@ -107,7 +109,8 @@ async fn peer_addresses_are_accepted_in_all_forms() {
     let dynamic: Box<dyn Iterator<Item = String> + Send> = Box::new(texts.clone().into_iter());
     one(node.join(dynamic).await);
     let spawned = {
-        let (node, texts) = (node.clone(), texts.clone());
+        let node = node.clone();
+        let texts = texts.clone();
         tokio::spawn(async move { node.join(&texts).await })
     };
     one(spawned.await.unwrap());

@@ -85,7 +85,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         return Ok(Outcome::held_if(succeeds(&mut command)?));
     }
     let all = env::args().skip(2);
-    let (agents, rounds) = (arguments.value("--agents", 0)?, arguments.value("--rounds", 0)?);
+    let agents = arguments.value("--agents", 0)?;
+    let rounds = arguments.value("--rounds", 0)?;
     let clusters = arguments.value("--clusters", "serf,thane,mixed".to_owned())?;
     let out = arguments.value("--out", process::target_folder().join("bench"))?;
     let program = arguments.value("--program", String::new())?;
@@ -98,7 +99,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
         parts.extend(Part::ALL);
     }
     let kinds: Vec<Kind> = clusters.split(',').map(Kind::named).collect::<Result<_>>()?;
-    let (agents, rounds) = (Some(agents).filter(|count| *count > 0), Some(rounds).filter(|count| *count > 0));
+    let agents = Some(agents).filter(|count| *count > 0);
+    let rounds = Some(rounds).filter(|count| *count > 0);
     let wishes = Wishes { parts, kinds, agents, rounds, out };
     if let Some(programs) = env::var_os(INSIDE) {
         let programs: Vec<PathBuf> = env::split_paths(&programs).collect();

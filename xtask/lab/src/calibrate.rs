@@ -144,7 +144,8 @@ fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
 }
 
 fn summary(values: &[f64]) -> String {
-    let (mean, count) = (mean(values), values.len() as f64);
+    let mean = mean(values);
+    let count = values.len() as f64;
     let squares: f64 = values.iter().map(|value| (value - mean).powi(2)).sum();
     format!("{mean:.3} ± {:.3}", 2.0 * (squares / count).sqrt() / count.sqrt())
 }

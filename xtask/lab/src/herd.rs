@@ -283,7 +283,8 @@ impl Herd {
         let started = Instant::now();
         let child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
         let it = &mut self.agents[agent];
-        (it.process, it.started) = (Some(Killed(child)), started);
+        it.process = Some(Killed(child));
+        it.started = started;
         Ok(())
     }
 
@@ -337,7 +338,8 @@ impl Herd {
     /// Waits until every agent has logged the join of every agent, and returns the time of the last. Consumes the
     /// events.
     pub(crate) fn wait_for_all(&mut self, patience: Duration) -> Result<Instant> {
-        let (count, deadline) = (self.len(), Instant::now() + patience);
+        let count = self.len();
+        let deadline = Instant::now() + patience;
         let mut known: BTreeSet<(usize, String)> = BTreeSet::new();
         let mut news = std::mem::take(&mut self.kept);
         loop {

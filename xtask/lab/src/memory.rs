@@ -23,7 +23,9 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     println!("==> memory (PSS) of an agent in a cluster of {agents}, in KiB");
     println!("    {:8} {:>9} {:>9} {:>9} {:>9}", "", "least", "median", "most", "mean");
     for (name, sizes) in [("thane", &thane), ("serf", &serf)] {
-        let (least, median, most) = (sizes[0], sizes[sizes.len() / 2], sizes[sizes.len() - 1]);
+        let least = sizes[0];
+        let median = sizes[sizes.len() / 2];
+        let most = sizes[sizes.len() - 1];
         println!("    {name:8} {least:>9} {median:>9} {most:>9} {:>9.0}", mean(sizes));
     }
     let ratio = mean(&thane) / mean(&serf);

@@ -61,7 +61,8 @@ impl Folders {
     /// The flags that make the first agents of a herd voters, and give the first `disks` agents a data directory.
     fn flags(&self, place: Place, disks: usize) -> Extra {
         let folders: Vec<_> = (0..disks).map(|agent| self.of(agent)).collect();
-        let (voters, config): (Vec<_>, _) = ((0..VOTERS).map(name).collect(), self.0.join(CONFIG));
+        let voters: Vec<_> = (0..VOTERS).map(name).collect();
+        let config = self.0.join(CONFIG);
         Arc::new(move |agent| {
             let mut flags = vec![
                 format!("-config-file={}", config.display()),
@@ -171,7 +172,8 @@ impl Link {
 
     async fn read(&mut self, from: &str, wait: Duration, catches_up: bool) -> Result<TopicPart> {
         let wait_ns: u64 = wait.as_nanos() as u64;
-        let (topic, from) = (TOPIC.to_owned(), from.to_owned());
+        let topic = TOPIC.to_owned();
+        let from = from.to_owned();
         let read = ReadTopic { topic, from, wait_ns, catches_up, ..ReadTopic::default() };
         match self.ask(&Request::ReadTopic(read)).await?.body {
             Some(ResponseBody::TopicPart(part)) => Ok(part),
@@ -181,7 +183,8 @@ impl Link {
 
     /// Reads all messages that the agent currently retains.
     async fn read_all(&mut self) -> Result<Vec<Message>> {
-        let (mut all, mut from): (Vec<Message>, String) = (Vec::new(), "oldest".to_owned());
+        let mut all: Vec<Message> = Vec::new();
+        let mut from: String = "oldest".to_owned();
         loop {
             let part: TopicPart = self.read(&from, Duration::ZERO, all.is_empty()).await?;
             if part.messages.is_empty() {

@@ -66,8 +66,11 @@ fn soak(program: &Path, duration: Duration, visitors: u32) -> Result<Outcome> {
     let mut agents = site.start_permanent_agents()?;
     create_topics(&agents[0], ROUNDS_KEPT * visitors)?;
 
-    let (tally, mut ledger, mut figures) = (Tally::default(), Ledger::default(), Figures::default());
-    let (mut workload, started) = (Workload::new(&site, &tally, CHURN / visitors), Instant::now());
+    let tally = Tally::default();
+    let mut ledger = Ledger::default();
+    let mut figures = Figures::default();
+    let mut workload = Workload::new(&site, &tally, CHURN / visitors);
+    let started = Instant::now();
     for round in 1.. {
         ledger.check(workload.run(&agents, CHURN), &agents, &tally);
         // On a slow machine, the last visitors may be reaped during the sample. The figures show that.

@@ -89,7 +89,9 @@ fn watch(fleet: &mut Fleet, watched: Duration) -> Result<bool> {
 
 fn report_memory(fleet: &Fleet) -> Result<()> {
     let sizes = fleet.pss_kib()?;
-    let (least, median, most) = (sizes[0], sizes[sizes.len() / 2], sizes[sizes.len() - 1]);
+    let least = sizes[0];
+    let median = sizes[sizes.len() / 2];
+    let most = sizes[sizes.len() - 1];
     println!("    memory (PSS) per agent: minimum {least} KiB, median {median} KiB, maximum {most} KiB");
     Ok(())
 }

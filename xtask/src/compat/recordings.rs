@@ -50,7 +50,8 @@ pub(super) fn replay(binaries: &[TestBinary]) -> Result<Replayed> {
         }
         let found = errors.lines().filter_map(|line| line.strip_prefix("compat: ")).collect::<Vec<_>>();
         if found.len() < tests.len() {
-            let (tests, lines) = (tests.join(", "), found.len());
+            let tests = tests.join(", ");
+            let lines = found.len();
             complaints.push(format!("{}: found {lines} result lines for {tests}", binary.package));
         }
         for line in found {

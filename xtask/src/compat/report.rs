@@ -26,8 +26,8 @@ impl Report {
         }
         let rows = self.areas.iter().map(|area| {
             let count = |wanted: fn(&Topic) -> bool| area.topics.iter().filter(|topic| wanted(topic)).count();
-            let (tested, different) =
-                (count(|topic| !topic.tests.is_empty()), count(|topic| !topic.differs.is_empty()));
+            let tested = count(|topic| !topic.tests.is_empty());
+            let different = count(|topic| !topic.differs.is_empty());
             (&*area.name, [area.topics.len(), tested, different])
         });
         table(&mut text, "topics of", ["topics", "tested", "differ"], rows);

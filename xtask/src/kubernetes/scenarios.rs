@@ -123,7 +123,8 @@ impl Cluster {
     /// Scales to five voters, and back to three.
     fn scale(&self) -> Result<()> {
         let Self { program, admin, chart, .. } = self;
-        let (first, added) = (rpc(&chart.voter_ip(0)?), ["thane-3", "thane-4"]);
+        let first = rpc(&chart.voter_ip(0)?);
+        let added = ["thane-3", "thane-4"];
         expect_refusal(chart.apply("voters.replicas=5"), "has no thane-3.toml")?;
         Admin::init(program, "-voters=thane-3,thane-4", &admin.files)?;
         chart.store_secret(&admin.files)?;
@@ -150,7 +151,8 @@ impl Cluster {
     fn isolation(&self) -> Result<()> {
         let Self { admin, chart, .. } = self;
         let other = Installation::create("second", CHART, &admin.files, "expose.dns=true")?;
-        let (ours, theirs) = (chart.voter_ip(0)?, other.voter_ip(1)?);
+        let ours = chart.voter_ip(0)?;
+        let theirs = other.voter_ip(1)?;
         admin.run(&rpc(&ours), "kv put owner first")?;
         admin.run(&rpc(&theirs), "kv put owner second")?;
         expect_refusal(admin.run(&rpc(&ours), &format!("join {theirs}")), "Error joining")?;

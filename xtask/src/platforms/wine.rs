@@ -19,7 +19,8 @@ const TRIPLE: &str = "x86_64-pc-windows-gnu";
 pub(super) fn check(native: &Path) -> Result<()> {
     let directory = empty_directory("platforms/wine")?;
     let example = build(&directory)?;
-    let (host, log) = (Host::new("linux", &directory)?, directory.join("windows.log"));
+    let host = Host::new("linux", &directory)?;
+    let log = directory.join("windows.log");
     let agent = host.start(tied_to_us(native), &[])?;
 
     let mut wine = tied_to_us(&tools::debian("/usr/lib/wine/wine64", "wine64")?);

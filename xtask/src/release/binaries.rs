@@ -26,7 +26,8 @@ const ARCHIVED: [&str; 6] = [
 
 pub(super) fn archives(release: &Release) -> Result<()> {
     for &architecture in &release.architectures {
-        let (parent, name) = (scratch("archive")?, format!("thane-{VERSION}-linux-{}", architecture.name));
+        let parent = scratch("archive")?;
+        let name = format!("thane-{VERSION}-linux-{}", architecture.name);
         let directory = parent.join(&name);
         copy_into(&directory, &ARCHIVED)?;
         copy_into(&directory, &LICENSES)?;
@@ -75,7 +76,8 @@ pub(super) fn debian_packages(release: &Release) -> Result<()> {
 pub(super) fn image(release: &Release) -> Result<()> {
     let native = release.architectures.iter().find(|architecture| architecture.is_native());
     let native = *native.context("the image needs this machine's architecture; add it to --targets")?;
-    let (tag, mut save) = (format!("thane:{VERSION}"), docker("save --output")?);
+    let tag = format!("thane:{VERSION}");
+    let mut save = docker("save --output")?;
     image::build(&tag, &image::find_or_make_base()?, &release.binary(native)?)?;
     let file = release.out.join(format!("thane-{VERSION}-image-{}.tar", native.name));
     output_of(save.arg(&file).arg(&tag))?;

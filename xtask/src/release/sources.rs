@@ -56,7 +56,8 @@ pub(super) fn python(release: &Release) -> Result<()> {
 
 pub(super) fn go(release: &Release) -> Result<()> {
     let root = packages::find_go()?.context("the Go client needs `go` 1.19 or later, or `micromamba`")?;
-    let (parent, name) = (scratch("go")?, format!("thane-{VERSION}-go"));
+    let parent = scratch("go")?;
+    let name = format!("thane-{VERSION}-go");
     copy_into(&parent.join(&name), &["clients/go/."])?;
     copy_into(&parent.join(&name), &LICENSES)?;
     let mut go = Command::new(root.join("bin/go"));

@@ -126,7 +126,8 @@ impl Runner {
         drop(state);
 
         let finished = job.run(&log);
-        let (name, elapsed) = (&job.name, clock(finished.elapsed));
+        let name = &job.name;
+        let elapsed = clock(finished.elapsed);
         let has_failed = matches!(finished.verdict, Verdict::Failed(_));
         match (job.kind, has_failed) {
             (Kind::Setup, true) => self.print(&format!("incomplete: {name}\n{}", finished.output)),
@@ -181,7 +182,8 @@ impl Runner {
 
     fn progress(&self) -> String {
         let state = self.state();
-        let (done, failed) = (state.tests - state.tally.pending.len(), state.tally.failures.len());
+        let done = state.tests - state.tally.pending.len();
+        let failed = state.tally.failures.len();
         let oldest = state.running.iter().min_by_key(|(_, started)| **started);
         let oldest = oldest.map(|(name, started)| format!("; longest {} {name}", clock(started.elapsed())));
         let running = state.running.len();

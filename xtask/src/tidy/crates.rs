@@ -174,7 +174,8 @@ fn list(edges: &BTreeSet<Edge>) -> String {
 
 fn differences(expected: &str, found: &str) -> Vec<String> {
     let lines = |text: &str| text.lines().map(str::to_owned).collect::<BTreeSet<_>>();
-    let (expected, found) = (lines(expected), lines(found));
+    let expected = lines(expected);
+    let found = lines(found);
     let new = found.difference(&expected).map(|line| format!("{LIST}: `{line}` is new"));
     let gone = expected.difference(&found).map(|line| format!("{LIST}: `{line}` is no longer used"));
     let mut complaints: Vec<_> = new.chain(gone).collect();

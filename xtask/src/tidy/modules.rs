@@ -97,7 +97,9 @@ fn named(text: &str) -> BTreeSet<String> {
 
 /// The first word of each item in a `use` list, up to the list's closing brace.
 fn first_words(list: &str) -> Vec<String> {
-    let (mut depth, mut words, mut start): (usize, Vec<String>, usize) = (0, Vec::new(), 0);
+    let mut depth: usize = 0;
+    let mut words: Vec<String> = Vec::new();
+    let mut start: usize = 0;
     for (at, letter) in list.char_indices() {
         match letter {
             '{' => depth += 1,
@@ -135,7 +137,8 @@ fn circles(folder: &str, imports: &Imports) -> Vec<String> {
 }
 
 fn reaches(imports: &Imports, from: &str, to: &str) -> bool {
-    let (mut seen, mut ahead): (BTreeSet<&str>, Vec<&str>) = (BTreeSet::new(), vec![from]);
+    let mut seen: BTreeSet<&str> = BTreeSet::new();
+    let mut ahead: Vec<&str> = vec![from];
     while let Some(module) = ahead.pop() {
         if module == to {
             return true;

@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn only_client_tests_are_ignored_and_only_other_tests_are_long() {
-        let (ours, client) = ("crates/thane/tests/a.rs", &format!("{CLIENT_TESTS}/a.rs"));
+        let ours = "crates/thane/tests/a.rs";
+        let client = &format!("{CLIENT_TESTS}/a.rs");
         assert_eq!([ours, client].map(|path| complaints(path, "    #[ignore]\n").len()), [1, 0]);
         assert_eq!([ours, client].map(|path| complaints(path, LONG).len()), [0, 1]);
     }

@@ -15,7 +15,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let socket = UdpSocket::bind(addr).await?;
     let random = StdRng::seed_from_u64(std::process::id().into());
     let mut node = Foca::new(addr, Config::simple(), random, PostcardCodec);
-    let (mut outputs, mut timers, mut packet) = (AccumulatingRuntime::new(), JoinSet::new(), [0; 1500]);
+    let mut outputs = AccumulatingRuntime::new();
+    let mut timers = JoinSet::new();
+    let mut packet = [0; 1500];
     node.announce(args[2].parse()?, &mut outputs)?;
     loop {
         while let Some((to, bytes)) = outputs.to_send() {

@@ -66,7 +66,8 @@ fn read(node: &Node) -> Duration {
     // A stride that is coprime to the number of keys visits every key.
     let keys: Vec<String> = (0..KEYS).map(|number: usize| key(number * 7919 % KEYS)).collect();
     let kv: Kv = node.kv();
-    let (begun, mut count): (Instant, u32) = (Instant::now(), 0);
+    let begun: Instant = Instant::now();
+    let mut count: u32 = 0;
     while begun.elapsed() < SPAN {
         for key in &keys {
             count += 1;
@@ -78,7 +79,8 @@ fn read(node: &Node) -> Duration {
 
 /// Measures the mean time per write. With several writers, this is the time between completions.
 async fn write(node: &Node, writers: usize) -> Duration {
-    let (begun, mut tasks): (Instant, JoinSet<u32>) = (Instant::now(), JoinSet::new());
+    let begun: Instant = Instant::now();
+    let mut tasks: JoinSet<u32> = JoinSet::new();
     for writer in 0..writers {
         let node: Node = node.clone();
         tasks.spawn(async move {
@@ -98,7 +100,8 @@ async fn write(node: &Node, writers: usize) -> Duration {
 /// Measures how long this disk takes to append and sync a small write.
 fn sync(folder: &Folder) -> Duration {
     let mut file = std::fs::File::create(folder.0.join("probe")).unwrap();
-    let (begun, mut count): (Instant, u32) = (Instant::now(), 0);
+    let begun: Instant = Instant::now();
+    let mut count: u32 = 0;
     while begun.elapsed() < SPAN / 2 {
         count += 1;
         file.write_all(&[0; VALUE_BYTES]).unwrap();

@@ -64,7 +64,8 @@ pub(crate) fn hold(folder: &Path) {
 pub(crate) fn copy(peer: &str) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
-        let (begun, folder) = (Instant::now(), Folder::make("copy"));
+        let begun = Instant::now();
+        let folder = Folder::make("copy");
         let builder = Node::builder().name("copier").bind("127.0.0.1:0").kv(true);
         let node = builder.storage(DataDir::open(&folder.0).unwrap()).start().await.unwrap();
         node.join([peer]).await.unwrap();

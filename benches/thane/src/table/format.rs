@@ -49,7 +49,8 @@ pub(crate) fn print_members(rows: &[memory::Row]) {
             grouped(row.bytes.round() as u64),
             grouped(row.peak_bytes.round() as u64)
         );
-        let (learn, idle) = (span(row.learn), span(row.idle_second));
+        let learn = span(row.learn);
+        let idle = span(row.idle_second);
         let name = format!("that knows {} members", grouped(row.members as u64));
         println!("{name:NAME$} |{memory:^wide$} |{learn:^wide$} |{idle:^wide$}");
     }

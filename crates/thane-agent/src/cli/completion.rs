@@ -139,7 +139,8 @@ fn zsh() -> String {
 fn fish() -> String {
     let mut script = String::new();
     for command in COMMANDS {
-        let (name, synopsis) = (command.name(), quoted(command.synopsis()));
+        let name = command.name();
+        let synopsis = quoted(command.synopsis());
         push(&mut script, &format!("complete -c thane -f -n __fish_use_subcommand -a {name} -d {synopsis}"));
         push(
             &mut script,
@@ -154,7 +155,8 @@ fn fish() -> String {
         };
         fish_flags(&mut script, &alone, command);
         for sub in subcommands {
-            let (name, synopsis) = (sub.name(), quoted(sub.synopsis()));
+            let name = sub.name();
+            let synopsis = quoted(sub.synopsis());
             push(&mut script, &format!("complete -c thane -n '{alone}' -a {name} -d {synopsis}"));
             fish_flags(&mut script, &format!("{seen}; and __fish_seen_subcommand_from {name}"), sub);
         }
@@ -166,7 +168,8 @@ fn fish_flags(script: &mut String, condition: &str, command: &Command) {
     for flag in (command.flags)().infos() {
         // -r: the flag requires a value, after either a space or `=`.
         let value = if flag.is_switch { "" } else { " -r" };
-        let (name, help) = (flag.name, quoted(flag.help));
+        let name = flag.name;
+        let help = quoted(flag.help);
         push(script, &format!("complete -c thane -n '{condition}' -o {name}{value} -d {help}"));
     }
 }

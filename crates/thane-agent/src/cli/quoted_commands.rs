@@ -86,7 +86,8 @@ fn every_quoted_command_exists() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let directories =
         ["agent/src", "api/src", "cli/src", "daemon/page", "daemon/src", "term/src", "tools/src"];
-    let (mut count, mut problems) = (0, Vec::new());
+    let mut count = 0;
+    let mut problems = Vec::new();
     for path in directories.iter().flat_map(|directory| sources(&crates.join(format!("thane-{directory}")))) {
         for arguments in quoted(&std::fs::read_to_string(&path).unwrap()) {
             count += 1;

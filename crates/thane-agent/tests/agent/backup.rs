@@ -85,7 +85,8 @@ fn a_restore_rolls_back_a_running_cluster_without_taking_a_lock_away() {
 #[test]
 fn a_new_cluster_gets_all_sections_and_higher_fencing_tokens_than_a_clock_would_give() {
     let folders = Folders::new("restore-new");
-    let (old, file) = (voter(&folders, "old"), folders.of("backup"));
+    let old = voter(&folders, "old");
+    let file = folders.of("backup");
     for command in [
         "kv -consistent put limit 100",
         "kv count visits",
@@ -119,7 +120,9 @@ fn a_new_cluster_gets_all_sections_and_higher_fencing_tokens_than_a_clock_would_
 #[test]
 fn a_backup_that_cannot_be_restored_changes_nothing() {
     let folders = Folders::new("restore-refused");
-    let (a, file, damaged) = (voter(&folders, "a"), folders.of("backup"), folders.of("damaged"));
+    let a = voter(&folders, "a");
+    let file = folders.of("backup");
+    let damaged = folders.of("damaged");
     for command in [
         "kv -consistent put limit 100",
         "kv put color blue",
@@ -147,7 +150,8 @@ fn a_backup_that_cannot_be_restored_changes_nothing() {
 #[cfg(unix)]
 fn a_backup_is_private_and_a_failed_save_keeps_the_previous_one() {
     let folders = Folders::new("save-failed");
-    let (a, file) = (agent("a", None, &[]), folders.of("backup"));
+    let a = agent("a", None, &[]);
+    let file = folders.of("backup");
     fs::create_dir_all(folders.of("")).unwrap();
     assert_eq!(json(&a, &format!("backup save {file}"))["consistent"], Value::Null);
     assert_eq!(std::os::unix::fs::MetadataExt::mode(&fs::metadata(&file).unwrap()) & 0o777, 0o600);
@@ -182,7 +186,8 @@ fn an_agent_that_cannot_reach_its_cluster_saves_only_with_stale() {
     let seed = agent("seed", None, &[]);
     let join = format!("-retry-join={}", seed.address("Bind addr"));
     drop(seed);
-    let (a, file) = (agent("a", None, &[&join]), folders.of("backup"));
+    let a = agent("a", None, &[&join]);
+    let file = folders.of("backup");
     fs::create_dir_all(folders.of("")).unwrap();
     fails(&a, &format!("backup save {file}"), "-stale");
     assert_eq!(json(&a, &format!("backup save -stale {file}"))["stale"], true);

@@ -35,7 +35,8 @@ fn wait_for(agent: &Agent, line: &str, wanted: &str) {
 
 #[test]
 fn commands_run_in_other_cells_and_name_those_that_they_miss() {
-    let (handled, folders) = (Scratch::new("cells"), Folders::new("cells"));
+    let handled = Scratch::new("cells");
+    let folders = Folders::new("cells");
     let handler =
         format!("-event-handler=user,shared:config/*=echo \"$SERF_EVENT $(cat)\" >> {}", handled.path());
     let data = format!("-data-dir={}", folders.of("b"));
@@ -286,7 +287,8 @@ fn the_backup_of_another_cell_needs_confirmation_and_deletions_are_reported() {
     let folders = Folders::new("foreign-backup");
     std::fs::create_dir_all(folders.of("")).unwrap();
     let file = folders.of("backup");
-    let (eu, us) = (agent("a", None, &["-cell=eu"]), agent("b", None, &["-cell=us"]));
+    let eu = agent("a", None, &["-cell=eu"]);
+    let us = agent("b", None, &["-cell=us"]);
     succeeds(&eu, &format!("backup save {file}"));
     succeeds(&us, "kv put color blue");
     fails(&us, &format!("backup restore {file}"), "is of cell eu, and would replace the data of cell us");

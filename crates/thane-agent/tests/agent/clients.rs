@@ -73,7 +73,8 @@ fn member_events_are_coalesced_unless_a_stream_is_immediate() {
     let alpha = Agent::start(&["-node=alpha"]);
     // Our own join event was held too. Skip it, since it is not part of this test.
     alpha.wait_for("agent: Received event: member-join");
-    let (mut held, mut at_once) = (alpha.client(), alpha.client());
+    let mut held = alpha.client();
+    let mut at_once = alpha.client();
     for (client, immediate) in [(&mut held, false), (&mut at_once, true)] {
         let stream = Request::Stream { filter: "member-join,member-update".to_owned(), immediate };
         assert_eq!(client.ask(2, &stream, 1), [ok(2)]);

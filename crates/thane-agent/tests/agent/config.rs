@@ -50,7 +50,8 @@ fn a_token_from_a_file_is_required() {
 #[test]
 fn a_reload_replaces_handlers_level_and_tags_and_names_what_needs_a_restart() {
     let directory = Directory::new("reload");
-    let (old, new) = (directory.0.join("old"), directory.0.join("new"));
+    let old = directory.0.join("old");
+    let new = directory.0.join("new");
     let handler = |file: &PathBuf| format!("user:go=echo ran >> {}", file.display());
     let config = |handler: &str, tag: &str, more: &str| {
         format!(
@@ -160,7 +161,8 @@ fn metrics_go_to_statsd_and_are_served_to_prometheus() {
     let file = directory.write("c.json", &text);
     let agent = Agent::start(&[&format!("-config-file={file}")]);
     drop(agent.client());
-    let (deadline, mut received) = (Instant::now() + DEADLINE, String::new());
+    let deadline = Instant::now() + DEADLINE;
+    let mut received = String::new();
     while !received.contains("serf-agent.agent.ipc.accept:1") {
         assert!(Instant::now() < deadline, "{received}");
         let mut datagram = [0; 2048];

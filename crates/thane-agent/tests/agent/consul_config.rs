@@ -39,8 +39,10 @@ fn run(directory: &str) -> Agent {
 
 #[test]
 fn a_translated_server_and_client_form_a_cluster() {
-    let (folders, block) = (Folders::new("consul-config"), Block::take());
-    let (server, client) = (block.address(1), block.address(2));
+    let folders = Folders::new("consul-config");
+    let block = Block::take();
+    let server = block.address(1);
+    let client = block.address(2);
     let service = "service {\n name = \"web\"\n port = 80\n}";
     let agents = [("s", server, "server = true\nbootstrap_expect = 1"), ("c", client, service)].map(|(name, ip, rest)| {
         let [from, to, data] = ["consul.d", "thane.d", "consul"].map(|it| folders.of(&format!("{name}/{it}")));
@@ -80,7 +82,8 @@ fn the_example_of_the_reference_gives_its_report() {
 
 #[test]
 fn every_recorded_definition_is_translated() {
-    let (folders, block) = (Folders::new("consul-config-definitions"), Block::take());
+    let folders = Folders::new("consul-config-definitions");
+    let block = Block::take();
     let host = block.address(1).to_string();
     let vectors: Value =
         serde_json::from_str(include_str!("../../../thane-services/tests/vectors/definitions.json")).unwrap();

@@ -41,7 +41,8 @@ struct Pair {
 impl Pair {
     fn start(alpha: &[&str], beta: &[&str]) -> Self {
         let host = short_host();
-        let (alpha_bind, beta_bind) = (format!("-bind={host}:7946"), format!("-bind={host}:7947"));
+        let alpha_bind = format!("-bind={host}:7946");
+        let beta_bind = format!("-bind={host}:7947");
         let alpha = Agent::start(&[&["-node=alpha", &alpha_bind][..], alpha].concat());
         let join = format!("-join={host}:7946");
         let beta = Agent::start(&[&["-node=beta", &beta_bind, &join][..], beta].concat());
@@ -152,7 +153,8 @@ fn monitors(bytes: &[u8]) -> Vec<u64> {
 
 /// Splits the expected values into log lines and everything else. Also counts the responses for each sequence number that has a monitor.
 fn without_logs(expected: &[Value], answers: &mut BTreeMap<u64, usize>) -> (Vec<Value>, Vec<String>) {
-    let (mut values, mut logs) = (Vec::<Value>::new(), Vec::new());
+    let mut values = Vec::<Value>::new();
+    let mut logs = Vec::new();
     for value in expected {
         match value["Log"].as_str() {
             Some(line) => {
@@ -380,7 +382,8 @@ fn membership_changes_are_reported_as_recorded() {
         };
         match moment {
             "member-join" if gamma.is_none() => {
-                let (bind, join) = (format!("-bind={host}:7948"), format!("-join={host}:7946"));
+                let bind = format!("-bind={host}:7948");
+                let join = format!("-join={host}:7946");
                 gamma = Some(Agent::start(&["-node=gamma", "-tag=role=cache", &bind, &join]));
             }
             "member-update" => {
@@ -426,7 +429,8 @@ fn keys_are_managed_as_recorded() {
     let folder = Folder::new("conversation-keys");
     let ring = folder.0.join("keyring.json");
     std::fs::write(&ring, json!([K1, K2]).to_string()).unwrap();
-    let (ring, beta) = (format!("-keyring-file={}", ring.display()), format!("-encrypt={K1}"));
+    let ring = format!("-keyring-file={}", ring.display());
+    let beta = format!("-encrypt={K1}");
     let mut pair = Pair::start(&[&ring], &[&beta]);
     pair.replay(&recordings, "keys_rotation");
 

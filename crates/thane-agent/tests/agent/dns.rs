@@ -35,7 +35,8 @@ fn sf_305_retry_join_resolves_its_names_again_and_heals_through_them() {
 
 #[test]
 fn sf_305_join_takes_services_and_several_servers_from_a_file() {
-    let (useless, dns) = (DnsServer::start("127.0.0.1"), DnsServer::start("127.0.0.1"));
+    let useless = DnsServer::start("127.0.0.1");
+    let dns = DnsServer::start("127.0.0.1");
     useless.behave(crate::dns_server::Manner::Refusing);
     let a = Agent::start(&["-node=a"]);
     dns.set("here.test", [Record::address("127.0.0.1")]);

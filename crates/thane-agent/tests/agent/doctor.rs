@@ -25,7 +25,8 @@ fn report(agent: &Agent, wanted: &[&str]) -> String {
 fn failing_scripts_and_unwritable_files_are_reported() {
     let folder = std::env::temp_dir().join(format!("thane-agent-test-{}-doctor", std::process::id()));
     fs::create_dir_all(&folder).unwrap();
-    let (snapshot, ring) = (folder.join("snapshot"), folder.join("keys.json"));
+    let snapshot = folder.join("snapshot");
+    let ring = folder.join("keys.json");
     fs::write(&ring, r#"["cg8StVXbQJ0gPvMd9o7yrg=="]"#).unwrap();
     let flags = [
         format!("-snapshot={}", snapshot.display()),
@@ -85,7 +86,8 @@ fn an_agent_with_an_unreachable_address_is_told_by_join_and_by_doctor() {
     let tcp = std::net::TcpListener::bind("127.0.24.3:0").unwrap();
     let advertised = tcp.local_addr().unwrap();
     let _udp = std::net::UdpSocket::bind(advertised).unwrap();
-    let (hub, ordinary) = (agent("hub", None, &[]), agent("ordinary", None, &[]));
+    let hub = agent("hub", None, &[]);
+    let ordinary = agent("ordinary", None, &[]);
     let laptop = agent("laptop", None, &[&format!("-advertise={advertised}")]);
 
     let (is_joined, text) = said(&laptop, &["join", &hub.address("Bind addr")]);

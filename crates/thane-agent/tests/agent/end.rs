@@ -83,7 +83,8 @@ fn a_second_leave_is_refused_and_the_first_one_completes() {
     let second =
         Agent::start(&["-node=second", SLOW_LEAVE, &format!("-join={}", first.address("Bind addr"))]);
     first.wait_for("EventMemberJoin: second");
-    let (mut one, mut other) = (second.client(), second.client());
+    let mut one = second.client();
+    let mut other = second.client();
     let mut bytes = Vec::new();
     Request::Leave.encode(2, &mut bytes);
     one.send(&bytes);
@@ -101,7 +102,8 @@ fn a_leave_continues_after_its_client_disconnects_and_joins_are_refused_meanwhil
     let first = Agent::start(&["-node=first", SLOW_LEAVE]);
     let address = first.address("Bind addr");
     let second = Agent::start(&["-node=second", SLOW_LEAVE, &format!("-join={address}")]);
-    let (mut one, mut other) = (second.client(), second.client());
+    let mut one = second.client();
+    let mut other = second.client();
     let mut bytes = Vec::new();
     Request::Leave.encode(2, &mut bytes);
     one.send(&bytes);

@@ -183,7 +183,9 @@ fn agents_match_the_serf_recordings() {
         assert!(goldens.iter().any(|golden| golden["name"] == *name), "there is no recording {name}");
     }
     let own_host = OwnHost::possible();
-    let (next, wrong, left_out) = (AtomicUsize::new(0), Mutex::new(Vec::new()), AtomicUsize::new(0));
+    let next = AtomicUsize::new(0);
+    let wrong = Mutex::new(Vec::new());
+    let left_out = AtomicUsize::new(0);
     thread::scope(|scope| {
         for _worker in 0..AT_A_TIME {
             scope.spawn(|| {
@@ -206,7 +208,8 @@ fn agents_match_the_serf_recordings() {
                     };
                     if let Some(complaint) = complaint {
                         let Outcome { differences, output } = outcome;
-                        let (found, expected) = (differences.join("\n"), golden["stdout"].as_str().unwrap());
+                        let found = differences.join("\n");
+                        let expected = golden["stdout"].as_str().unwrap();
                         wrong.lock().unwrap().push(format!(
                             "{name}: {complaint}:\n{found}\n--- Serf:\n{expected}\n--- Thane:\n{output}"
                         ));
@@ -215,9 +218,11 @@ fn agents_match_the_serf_recordings() {
             });
         }
     });
-    let (wrong, left_out) = (wrong.into_inner().unwrap(), left_out.into_inner());
+    let wrong = wrong.into_inner().unwrap();
+    let left_out = left_out.into_inner();
     assert!(wrong.is_empty(), "{} of {}:\n{}", wrong.len(), goldens.len(), wrong.join("\n\n"));
-    let (cases, listed) = (goldens.len(), DIFFERENT.len());
+    let cases = goldens.len();
+    let listed = DIFFERENT.len();
     let same = cases - listed - left_out;
     if left_out > 0 {
         eprintln!(

@@ -15,7 +15,8 @@ fn refused(agent: &Agent, words: &[&str], reason: &str) {
 #[test]
 fn a_rotation_warns_of_a_member_that_has_left_and_survives_a_restart() {
     let folders = Folders::new("rotation");
-    let (key, data) = (format!("-encrypt={OLD}"), format!("-data-dir={}", folders.of("a")));
+    let key = format!("-encrypt={OLD}");
+    let data = format!("-data-dir={}", folders.of("a"));
     let a = agent("a", None, &[&key, &data]);
     let b = agent("b", Some(&a), &[&key]);
     wait_until_said(&b, &["members", "-name=a"], "alive");
@@ -35,7 +36,8 @@ fn a_rotation_warns_of_a_member_that_has_left_and_survives_a_restart() {
 #[test]
 fn an_agent_that_has_not_reached_its_seeds_changes_no_keys() {
     let seed = agent("seed", None, &[]);
-    let (key, join) = (format!("-encrypt={OLD}"), format!("-retry-join={}", seed.address("Bind addr")));
+    let key = format!("-encrypt={OLD}");
+    let join = format!("-retry-join={}", seed.address("Bind addr"));
     for store in ["-disable-kv=false", "-disable-kv"] {
         // The seed has no key, so it rejects the join.
         let a = agent("a", None, &[&key, &join, store]);

@@ -98,7 +98,8 @@ fn members_are_passed_as_lines_and_a_failing_script_is_logged() {
 
 #[test]
 fn a_slow_script_delays_neither_other_scripts_nor_streams() {
-    let (slow, fast) = (Scratch::new("slow"), Scratch::new("fast"));
+    let slow = Scratch::new("slow");
+    let fast = Scratch::new("fast");
     let agent = Agent::start(&[
         &format!("-event-handler=user=echo begun >> {}; exec sleep 60", slow.path()),
         &format!("-event-handler=user=echo $SERF_USER_EVENT >> {}", fast.path()),
@@ -110,7 +111,8 @@ fn a_slow_script_delays_neither_other_scripts_nor_streams() {
     );
     client.ask(3, &event("one", ""), 3);
     slow.wait_for("begun");
-    let (mut names, answers) = (Vec::new(), client.ask(4, &event("two", ""), 3));
+    let mut names = Vec::new();
+    let answers = client.ask(4, &event("two", ""), 3);
     names.extend(answers.iter().filter_map(|value| value["Name"].as_str()));
     assert_eq!(names, ["two"]);
     assert_eq!(fast.wait_for("two"), "one\ntwo\n");
@@ -170,7 +172,8 @@ fn free_address(ip: &str) -> String {
 #[test]
 fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
     const EVENTS: usize = 4_150;
-    let (hang, file) = (Hang::new("sf369"), Scratch::new("sf369"));
+    let hang = Hang::new("sf369");
+    let file = Scratch::new("sf369");
     let metrics_addr = free_address("127.0.0.41");
     let agent = Agent::start(&[
         &format!("-metrics-addr={metrics_addr}"),
@@ -178,7 +181,8 @@ fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
         &format!("-event-handler=user:last=echo $SERF_USER_EVENT >> {}", file.path()),
         "-event-handler=query=echo alive",
     ]);
-    let (mut stream, mut sender) = (agent.client(), agent.client());
+    let mut stream = agent.client();
+    let mut sender = agent.client();
     stream.ask(2, &Request::Stream { filter: "user".to_owned(), immediate: false }, 1);
     for number in 0..EVENTS {
         let name = if number + 1 == EVENTS { "last".to_owned() } else { format!("e{number}") };
@@ -214,7 +218,8 @@ fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
 
 #[test]
 fn a_handler_with_a_time_limit_is_ended_and_the_next_event_gets_its_turn() {
-    let (hang, file) = (Hang::new("limit"), Scratch::new("limit"));
+    let hang = Hang::new("limit");
+    let file = Scratch::new("limit");
     let metrics_addr = free_address("127.0.0.42");
     let script = format!("echo $SERF_USER_EVENT >> {}; {}", file.path(), hang.script());
     let agent = Agent::start(&[
@@ -269,7 +274,8 @@ fn nothing_that_a_script_started_outlives_its_time_limit() {
 #[test]
 fn a_script_outlives_its_agent_unless_it_has_a_time_limit() {
     for limit in [None, Some("-event-handler-timeout=1h")] {
-        let (alive, go) = (Hang::new("alive"), Hang::new("go"));
+        let alive = Hang::new("alive");
+        let go = Hang::new("go");
         // The script holds the first pipe open for as long as it runs.
         let script = format!(
             "exec 3>{}; echo up >&3; read go <{}; echo on >&3",

@@ -62,7 +62,8 @@ impl Served {
         socket.connect(&self.address.parse::<SocketAddr>().unwrap().into()).unwrap();
         let mut stream = TcpStream::from(socket);
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        let (host, length) = (&self.address, body.as_ref().len());
+        let host = &self.address;
+        let length = body.as_ref().len();
         let head =
             format!("{method} {path} HTTP/1.0\r\nHost: {host}\r\nContent-Length: {length}\r\n{headers}\r\n");
         stream.write_all(&[head.as_bytes(), body.as_ref()].concat()).unwrap();
@@ -220,7 +221,8 @@ fn a_reader_that_connects_again_gets_each_message_once() {
         let line = stream.line().unwrap();
         stream.id = line.strip_prefix("id: ").unwrap_or_default().to_owned();
     }
-    let (mut id, mut read) = (stream.id, Vec::new());
+    let mut id = stream.id;
+    let mut read = Vec::new();
     for round in 0..10 {
         for number in 0..10 {
             assert_eq!(publish(&format!("{round}{number}"))["member"], "alpha");
@@ -258,7 +260,8 @@ fn a_slow_reader_misses_no_message_and_is_notified_of_missed_events() {
         json!((first..first + 500).map(payload).collect::<Vec<_>>()).to_string()
     };
     let json = "Content-Type: application/json\r\n";
-    let (mut messages, mut events) = (None, alpha.stream("events?filter=user&immediate", ""));
+    let mut messages = None;
+    let mut events = alpha.stream("events?filter=user&immediate", "");
     // Send more than the socket buffers can hold.
     for first in (0..1500).step_by(500) {
         let path = "/v1/thane/topics/load/messages?order=sender&token=none";
@@ -349,8 +352,8 @@ fn a_long_list_of_keys_is_complete() {
 
 #[test]
 fn keys_of_the_cluster_and_of_members_are_managed() {
-    let (first, second) =
-        ("T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=", "mP5l5NpJ6SKQB0bP7DRfk6aJeT6x604J3ToJKJYH1Fs=");
+    let first = "T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=";
+    let second = "mP5l5NpJ6SKQB0bP7DRfk6aJeT6x604J3ToJKJYH1Fs=";
     let alpha = Served::start(8, &["-node=alpha", &format!("-encrypt={first}")]);
     for method in ["POST", "PUT"] {
         assert_eq!(alpha.ask(method, "keyring", second).json()["error"], Value::Null);

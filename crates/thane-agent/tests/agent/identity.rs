@@ -132,7 +132,8 @@ fn http_flag(host: u8) -> String {
 
 /// Returns the whole response to a request without a body.
 fn http(host: &str, request: &str) -> String {
-    let (mut stream, mut response) = (TcpStream::connect(host).unwrap(), String::new());
+    let mut stream = TcpStream::connect(host).unwrap();
+    let mut response = String::new();
     write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
         .unwrap();
     stream.read_to_string(&mut response).unwrap();
@@ -230,7 +231,8 @@ fn a_wiped_member_returns_by_itself_only_while_its_token_is_open() {
     let first = site.start("web-1", "web", None, "");
     let mut second = site.start("web-2", "web", Some(&first), "");
     wait_for_member(&first, "web-2", "alive");
-    let (before, bind) = (entry(&first, "web-2"), format!("-bind={}", second.address("Bind addr")));
+    let before = entry(&first, "web-2");
+    let bind = format!("-bind={}", second.address("Bind addr"));
     second.kill();
     fs::remove_dir_all(site.path("web-2")).unwrap();
     let mut second = site.start("web-2", "web", Some(&first), &bind);
@@ -261,7 +263,8 @@ fn a_member_of_a_closed_token_returns_after_starts_with_wrong_tokens() {
     let first = site.start("web-1", "web", None, "");
     let mut second = site.start("web-2", "web", Some(&first), "");
     wait_for_member(&first, "web-2", "alive");
-    let (before, bind) = (entry(&first, "web-2"), format!("-bind={}", second.address("Bind addr")));
+    let before = entry(&first, "web-2");
+    let bind = format!("-bind={}", second.address("Bind addr"));
     site.run(&first, &format!("identity close-token -operator-key=@key {token}"));
     second.kill();
     for wrong in ["wrong", "worse"] {
@@ -359,7 +362,8 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
         agent(name, seed, &borrowed(&site.flags(name, name, &format!("{GOSSIP_KEY} {more}"))[1..]))
     };
     let db = start("db", 182, None);
-    let (web, plain) = (start("web", 183, Some(&db)), agent("plain", Some(&db), &[GOSSIP_KEY]));
+    let web = start("web", 183, Some(&db));
+    let plain = agent("plain", Some(&db), &[GOSSIP_KEY]);
     wait_for(&web, "lock job echo held", "held");
     let report = wait_for(&db, "doctor -format=json", "identity-role-locks");
     assert!(report.contains("shuts them out: plain") && report.contains("identity-optional"), "{report}");

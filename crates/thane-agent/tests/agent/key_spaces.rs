@@ -31,7 +31,8 @@ fn hidden_keys(agent: &Agent) -> Option<String> {
 #[test]
 fn the_everyday_commands_work_in_the_agents_key_space_and_leave_the_other_alone() {
     for (space, other) in [("consistent", "-store"), ("store", "-consistent")] {
-        let (folders, file) = (Folders::new(space), Scratch::new(space));
+        let folders = Folders::new(space);
+        let file = Scratch::new(space);
         let a = voter(&folders, &[&format!("-kv={space}")]);
         fs::write(file.path(), "1\n").unwrap();
         assert_eq!(kv(&a, &["put", &format!("-file={}", file.path()), "app/a"]), done(""));
@@ -82,7 +83,8 @@ fn a_miss_names_the_key_space_that_has_the_key() {
 
 #[test]
 fn keys_that_a_new_setting_hides_are_reported_until_they_are_moved() {
-    let (folders, file) = (Folders::new("hidden"), Scratch::new("hidden"));
+    let folders = Folders::new("hidden");
+    let file = Scratch::new("hidden");
     let mut a = voter(&folders, &[]);
     let flagged = "{\"key\":\"app/db\",\"value\":\"primary\",\"flags\":\"7\"}\n";
     fs::write(file.path(), format!(r#"{flagged}{{"key":"both","value":"old"}}"#)).unwrap();
@@ -128,7 +130,8 @@ fn keys_that_a_new_setting_hides_are_reported_until_they_are_moved() {
 
 #[test]
 fn handlers_run_for_consistent_keys_and_catch_up_after_a_restart() {
-    let (folders, log) = (Folders::new("handled"), Scratch::new("consistent-handler"));
+    let folders = Folders::new("handled");
+    let log = Scratch::new("consistent-handler");
     let a = voter(&folders, &[]);
     let put = |key: &str, value: &str| assert_eq!(kv(&a, &["-consistent", "put", key, value]), done(""));
     put("c/old", "0");

@@ -80,7 +80,8 @@ fn keys_reach_all_members_their_watchers_and_handlers() {
 fn an_agent_that_starts_handles_only_what_changes_after_that() {
     let first = agent("first", None, &[]);
     for round in 0..3 {
-        let (before, after) = (format!("before{round}"), format!("after{round}"));
+        let before = format!("before{round}");
+        let after = format!("after{round}");
         let handled = Scratch::new(&format!("kv-start{round}"));
         let script = format!("-event-handler=kv:config=cat >> {}", handled.path());
         assert_eq!(kv(&first, &["put", "config", &before]), done(""));
@@ -193,7 +194,8 @@ fn nothing_that_was_acknowledged_is_lost_when_an_agent_is_killed() {
         let has_written = [const { AtomicBool::new(false) }; WRITERS];
         std::thread::scope(|scope| {
             for (writer, written) in written.iter_mut().enumerate() {
-                let (address, has_written) = (&address, &has_written[writer]);
+                let address = &address;
+                let has_written = &has_written[writer];
                 scope.spawn(move || {
                     while writes(address, &format!("{writer}/{written:06}")) {
                         *written += 1;
@@ -232,7 +234,8 @@ fn a_write_can_use_compare_and_set() {
 
 #[test]
 fn a_handler_runs_for_the_changes_that_its_agent_missed_and_for_no_others() {
-    let (handled, data) = (Scratch::new("kv-missed"), Folder::new("kv-missed"));
+    let handled = Scratch::new("kv-missed");
+    let data = Folder::new("kv-missed");
     let script = format!(
         "-event-handler=kv:config/*=echo \"$SERF_KV_ACTION $SERF_KV_KEY $(cat)\" >> {}",
         handled.path()

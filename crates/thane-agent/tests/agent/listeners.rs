@@ -37,7 +37,8 @@ pub(crate) fn resolves(server: &str, name: &str) -> bool {
 
 #[test]
 fn every_address_is_served() {
-    let (folders, block) = (Folders::new("listeners"), Block::take());
+    let folders = Folders::new("listeners");
+    let block = Block::take();
     let [a, b] = [1, 2].map(|host| block.address(host));
     let certificates = concat!(env!("CARGO_MANIFEST_DIR"), "/../thane-http/tests/tls");
     let config = json!({

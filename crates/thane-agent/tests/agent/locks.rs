@@ -203,7 +203,8 @@ fn a_watchdog_that_starts_after_thane_lock_has_died_leaves_its_new_siblings_alon
 
 #[test]
 fn waiters_run_in_order_and_leave_the_queue_however_they_exit() {
-    let (folders, turns) = (Folders::new("lock-queue"), Scratch::new("lock-queue"));
+    let folders = Folders::new("lock-queue");
+    let turns = Scratch::new("lock-queue");
     let a = voter(&folders);
     let (mut holder, _) = hold(&a, ":");
     let mut waiters = Vec::new();
@@ -301,7 +302,8 @@ fn the_lock_is_held_until_background_processes_have_exited() {
 
 #[test]
 fn keys_move_from_the_store_to_the_voters_and_outlive_them() {
-    let (folders, file) = (Folders::new("consistent"), Scratch::new("consistent"));
+    let folders = Folders::new("consistent");
+    let file = Scratch::new("consistent");
     let mut a = voter(&folders);
     assert!(said(&a, &["kv", "put", "limit", "100"]).0);
     std::fs::write(file.path(), said(&a, &["kv", "export"]).1).unwrap();

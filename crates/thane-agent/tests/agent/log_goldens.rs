@@ -78,7 +78,8 @@ fn is_ours(line: &str) -> bool {
 fn logs_have_the_lines_that_serfs_were_recorded_to_have() {
     let stories: Vec<Story> = serde_json::from_str(include_str!("vectors/logs.json")).unwrap();
     let found = tell();
-    let (mut same, mut listed) = (0, 0);
+    let mut same = 0;
+    let mut listed = 0;
     for story in &stories {
         let (_name, found) = found.iter().find(|(name, _lines)| *name == story.name).unwrap();
         for line in &story.lines {

@@ -123,7 +123,8 @@ fn the_document_has_exactly_the_query_parameters_that_are_accepted() {
         for headers in [String::new(), format!("Accept: {STREAM}\r\n")] {
             let response =
                 Response::of(&agent, &method, &format!("{}?not-a-parameter", example(path)), &headers, KEY);
-            let (status, error) = (response.status, response.text());
+            let status = response.status;
+            let error = response.text();
             assert!(status == 400 && error.contains("not-a-parameter"), "{method} {path}: {status} {error}");
             let names = error.split_once(": this route accepts ").map_or("", |(_, names)| names);
             accepted.extend(names.trim_end_matches(['.', '\n']).split_terminator(", ").map(str::to_owned));
@@ -137,7 +138,8 @@ fn the_document_has_exactly_the_query_parameters_that_are_accepted() {
 #[test]
 fn requests_and_responses_match_their_schemas() {
     let folders = Folders::new("openapi");
-    let (data, encrypt) = (format!("-data-dir={}", folders.of("a")), format!("-encrypt={KEY}"));
+    let data = format!("-data-dir={}", folders.of("a"));
+    let encrypt = format!("-encrypt={KEY}");
     let operator = OperatorKey::generate().unwrap();
     let trusted = format!("-operator-public-keys={}", operator.public_key());
     let token = operator.join_token(&Grant::new("a", Role::Voter).unwrap(), SystemTime::now()).unwrap();
@@ -429,8 +431,8 @@ fn cluster(client: &mut Client, agent: &Served) {
 }
 
 fn operator_records(client: &mut Client, agent: &Served, operator: &OperatorKey) {
-    let (known, token) =
-        (Snapshot::new(vec![operator.public_key()], Vec::new()), NewToken::generate("app", ["admin"]));
+    let known = Snapshot::new(vec![operator.public_key()], Vec::new());
+    let token = NewToken::generate("app", ["admin"]);
     let record = operator.create_token(&known, &token.unwrap(), SystemTime::now()).unwrap();
     let script = r#"200 POST /v1/thane/operator/records {"records": ["RECORD"]}
                     400 POST /v1/thane/operator/records {"records": ["AAAA"]}

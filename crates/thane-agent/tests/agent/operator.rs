@@ -133,7 +133,8 @@ fn bad_input_changes_nothing() {
 #[test]
 fn the_operator_key_is_replaced_without_a_restart() {
     let desk = Desk::new("operator-rotation");
-    let (old, new) = (desk.keygen("old"), desk.keygen("new"));
+    let old = desk.keygen("old");
+    let new = desk.keygen("new");
     let trust = |keys: &[&str]| {
         fs::write(desk.0.of("a.json"), format!(r#"{{"operator_public_keys": {keys:?}}}"#)).unwrap();
     };

@@ -28,7 +28,8 @@ impl Balancer {
 
     /// The join script first checks whether the server responds, which takes a moment.
     fn join(&self) -> String {
-        let (servers, done) = (self.servers.path(), self.done.path());
+        let servers = self.servers.path();
+        let done = self.done.path();
         format!(
             "-event-handler=member-join=sleep 0.2; while read name rest; do echo \"$name\" >> {servers}; echo \"join $name\" >> {done}; done"
         )
@@ -36,7 +37,8 @@ impl Balancer {
 
     /// The leave script writes a new file and renames it over the old one.
     fn leave(&self, drain: &str) -> String {
-        let (servers, done) = (self.servers.path(), self.done.path());
+        let servers = self.servers.path();
+        let done = self.done.path();
         format!(
             "-event-handler=member-leave,member-failed=while read name rest; do sleep {drain}; grep -vx \"$name\" {servers} > {servers}.new; sleep 0.3; mv {servers}.new {servers}; echo \"gone $name\" >> {done}; done"
         )
@@ -58,7 +60,8 @@ impl Balancer {
 }
 
 fn server(name: &str, ip: &str, seed: &Agent, flags: &[&str]) -> Agent {
-    let (bind, join) = (format!("-bind={ip}:0"), format!("-join={}", seed.address("Bind addr")));
+    let bind = format!("-bind={ip}:0");
+    let join = format!("-join={}", seed.address("Bind addr"));
     let mut all = vec!["-node", name, &bind, &join];
     all.extend(flags);
     Agent::start(&all)
@@ -106,7 +109,8 @@ fn a_server_that_is_back_while_its_leave_is_handled_stays_in_the_file() {
 
 #[test]
 fn a_script_in_its_own_lane_blocks_no_other_script() {
-    let (hang, file) = (Hang::new("own-lane"), Scratch::new("own-lane"));
+    let hang = Hang::new("own-lane");
+    let file = Scratch::new("own-lane");
     let agent = Agent::start(&[
         "-node=alpha",
         &format!("-event-handler=own-lane,member-join={}", hang.script()),
@@ -118,7 +122,8 @@ fn a_script_in_its_own_lane_blocks_no_other_script() {
 
 #[test]
 fn after_a_reload_the_old_handlers_finish_first() {
-    let (go, file) = (Hang::new("reload-order"), Scratch::new("reload-order"));
+    let go = Hang::new("reload-order");
+    let file = Scratch::new("reload-order");
     let config = Scratch::new("reload-order.json");
     let write = |script: &str| {
         let handlers = serde_json::json!({ "event_handlers": [format!("user,member-leave={script}")] });

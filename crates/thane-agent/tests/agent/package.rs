@@ -212,7 +212,8 @@ fn every_packaging_file_is_packaged() {
                 folders.push(path);
                 continue;
             }
-            let (file, name) = (path.to_str().unwrap(), path.file_name().unwrap().to_str().unwrap());
+            let file = path.to_str().unwrap();
+            let name = path.file_name().unwrap().to_str().unwrap();
             // `cargo deb` finds these by their names.
             let by_itself = ["thane.service", "postinst", "postrm"].contains(&name);
             let is_listed = assets.iter().any(|(source, _)| match source.split_once('*') {

@@ -27,7 +27,9 @@ impl Burst {
     }
 
     fn put(&mut self, key: &str, value: &str, expects: Option<u64>) {
-        let (key, action, value) = (key.to_owned(), "put".to_owned(), value.into());
+        let key = key.to_owned();
+        let action = "put".to_owned();
+        let value = value.into();
         let edit = ConsistentEdit { key, action, value, expects, ..ConsistentEdit::default() };
         self.add(&WriteConsistentKeys { edits: vec![edit] });
     }
@@ -76,7 +78,8 @@ fn pipelined_keys_are_written_in_order_and_a_read_sees_them() {
 fn a_stopping_agent_either_finishes_a_write_or_rejects_it() {
     let folders = Folders::new("pipelined-stop");
     let a = voter(&folders);
-    let (mut client, mut acknowledged) = (a.client(), 0);
+    let mut client = a.client();
+    let mut acknowledged = 0;
     for round in 1.. {
         let mut burst = Burst::default();
         (0..10).for_each(|number| burst.put(&format!("key/{round}/{number}"), "value", None));

@@ -9,7 +9,8 @@ use crate::harness::{Agent, Client, unhex};
 
 /// Starts two agents in one cluster.
 fn pair(alpha: &[&str], beta: &[&str]) -> (Agent, Agent) {
-    let (alpha, beta) = (Agent::start(alpha), Agent::start(beta));
+    let alpha = Agent::start(alpha);
+    let beta = Agent::start(beta);
     let existing = Some(vec![beta.address("Bind addr")]);
     let joined = alpha.client().ask(2, &Request::Join { existing, replay: false }, 2);
     assert_eq!(joined, [json!({"Error": "", "Seq": 2}), json!({"Num": 1})]);
@@ -25,7 +26,8 @@ fn queries_match_the_serf_recordings() {
     );
     // Alpha learns beta's coordinate when it probes beta.
     let coordinate = Request::GetCoordinate { node: "beta".to_owned() };
-    let (mut client, start) = (alpha.client(), Instant::now());
+    let mut client = alpha.client();
+    let start = Instant::now();
     while client.ask(2, &coordinate, 2)[1]["Ok"] != json!(true) {
         assert!(start.elapsed() < Duration::from_secs(30), "alpha never learned beta's coordinate");
     }
@@ -42,7 +44,8 @@ fn queries_match_the_serf_recordings() {
 fn replay(agent: &Agent, conversation: &Value) {
     let name = conversation["name"].as_str().unwrap();
     let mut client = agent.connect();
-    let (mut found, mut recorded) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut recorded = Vec::new();
     for step in conversation["steps"].as_array().unwrap() {
         if let Some(bytes) = step["send"].as_str() {
             client.send(&unhex(&patient(bytes)));

@@ -80,7 +80,8 @@ fn reloads_under_load_lose_no_event_and_the_last_configuration_wins() {
     const EVENTS_A_ROUND: u64 = 5;
     let config = Config::new("busy", "{}");
     let text = |round: u64| {
-        let (ran, slow) = (config.path("ran"), config.path("slow"));
+        let ran = config.path("ran");
+        let slow = config.path("slow");
         format!(
             r#"{{"tags": {{"round": "{round}"}}, "log_level": "debug",
                 "event_handlers": ["user:load=echo {round} >> {ran}", "user:slow=echo {round} >> {slow}; exec sleep 1000"]}}"#

@@ -16,7 +16,8 @@ fn the_banner_follows_serfs_layout_and_the_log_follows_the_banner() {
         "-disable-compression",
     ]);
     let output = agent.wait_for("[INFO] agent: Received event: member-join");
-    let (bind, rpc) = (agent.address("Bind addr"), agent.address("RPC addr"));
+    let bind = agent.address("Bind addr");
+    let rpc = agent.address("RPC addr");
     assert!(!bind.ends_with(":0") && !rpc.ends_with(":0"), "the banner shows the bound ports: {bind} {rpc}");
     let expected = format!(
         "==> Starting Serf agent...

@@ -69,7 +69,8 @@ fn malformed_requests_do_not_disturb_streaming_clients() {
     for seq in 2..2 + EVENTS {
         assert_eq!(sender.ask(seq, &event("ours"), 1), [ok(seq)]);
     }
-    let (mut ltimes, mut errors) = (Vec::new(), 0);
+    let mut ltimes = Vec::new();
+    let mut errors = 0;
     while ltimes.len() < EVENTS as usize {
         let header = listener.take(1).remove(0);
         let body = listener.take(1).remove(0);
@@ -215,7 +216,8 @@ fn an_agent_without_free_descriptors_logs_once_and_backs_off() {
     let failed = "[ERR] agent.ipc: Failed to accept client: ";
     agent.wait_for(failed);
     // A tight loop would use the CPU for this whole period.
-    let (before, window) = (cpu_ticks(agent.id()), Duration::from_secs(1));
+    let before = cpu_ticks(agent.id());
+    let window = Duration::from_secs(1);
     thread::sleep(window);
     let spent = cpu_ticks(agent.id()) - before;
     assert!(spent < 50, "the agent used {spent} of 100 CPU ticks while idle");

@@ -73,7 +73,8 @@ fn messages_reach_all_members_their_handlers_and_late_joiners() {
     handled.wait_for("topic deploys first 3 v4");
     assert_eq!(fs::read_to_string(handled.path()).unwrap().lines().count(), 4, "each once");
     // A message that is still being gossiped is new to a joiner, so add members until v1 has become history.
-    let (until, mut joiners) = (Instant::now() + DEADLINE, Vec::new());
+    let until = Instant::now() + DEADLINE;
+    let mut joiners = Vec::new();
     loop {
         let name = format!("late-{}", joiners.len());
         let seen = Scratch::new(&name);
@@ -161,7 +162,8 @@ fn a_subscriber_that_changes_agents_reads_each_message_once() {
         }
         let read =
             command(reader, &["subscribe", "log", "-from=oldest", "-count=4", &file]).output().unwrap();
-        let (stdout, stderr) = (String::from_utf8_lossy(&read.stdout), String::from_utf8_lossy(&read.stderr));
+        let stdout = String::from_utf8_lossy(&read.stdout);
+        let stderr = String::from_utf8_lossy(&read.stderr);
         assert_eq!((&*stdout, &*stderr), (&*format!("{round}\n").repeat(4), ""));
     }
 }

@@ -51,7 +51,8 @@ fn wait_for_keys(agent: &Agent, member: &str, count: usize) -> Vec<(String, Stri
 
 #[test]
 fn topics_survive_when_all_agents_are_killed() {
-    let (here, there): (Folder, Folder) = (Folder::new("here"), Folder::new("there"));
+    let here: Folder = Folder::new("here");
+    let there: Folder = Folder::new("there");
     let mut first: Agent = agent("first", None, &[&here.flag()]);
     let mut second: Agent = agent("second", Some(&first), &[&there.flag()]);
     assert!(thane(&first, &["topics", "create", "deploys", "-token=ed25519"]).0);

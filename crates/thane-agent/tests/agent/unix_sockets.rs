@@ -21,7 +21,9 @@ fn get(socket: &str, path: &str, headers: &str) -> String {
 fn both_apis_are_served_with_their_token() {
     let folders = Folders::new("unix");
     fs::create_dir_all(folders.of("")).unwrap();
-    let (rpc, http, config) = (folders.of("rpc"), folders.of("http"), folders.of("a.json"));
+    let rpc = folders.of("rpc");
+    let http = folders.of("http");
+    let config = folders.of("a.json");
     fs::write(&config, r#"{"node_name": "a", "rpc_auth": "sesame"}"#).unwrap();
     let flags = [
         format!("-rpc-addr=unix://{rpc}"),

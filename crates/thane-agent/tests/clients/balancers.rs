@@ -13,11 +13,13 @@ fn traefik_routes_to_healthy_instances() {
     let Some(folder) = installed("traefik") else { return };
     let files = Folder::new("traefik");
     let acl = Enforcing::start(11, &files);
-    let (agent, token) = (&acl.agent, acl.token(r#"service "hidden" { policy = "deny" }"#, "discovery"));
+    let agent = &acl.agent;
+    let token = acl.token(r#"service "hidden" { policy = "deny" }"#, "discovery");
     let hidden = Site::start(15, "hidden");
     let register = format!("services register -name=hidden -address={} -port={}", hidden.host, hidden.port);
     assert_eq!(thane(&register.split(' ').collect::<Vec<_>>(), &agent.env()).exit_code, Some(0));
-    let (one, two) = (Site::start(12, "one"), Site::start(13, "two"));
+    let one = Site::start(12, "one");
+    let two = Site::start(13, "two");
     agent.register_web("web-1", &one);
     let line = block(PAGE, "sh", "traefik ").replace("127.0.0.1:8500", &agent.http());
     let balancer = format!("{}:8000", own_host(14));
@@ -43,7 +45,8 @@ fn traefik_routes_to_healthy_instances() {
 fn haproxy_keeps_serving_when_an_instance_dies() {
     let Some(programs) = installed("haproxy") else { return };
     let agent = Agent::start(21, &["-node=a"]);
-    let (one, two) = (Site::start(22, "one"), Site::start(23, "two"));
+    let one = Site::start(22, "one");
+    let two = Site::start(23, "two");
     agent.register_web("web-1", &one);
     agent.register_web("web-2", &two);
     let folder = Folder::new("haproxy");
@@ -76,7 +79,8 @@ fn caddy_finds_its_servers_through_coredns() {
     agent.register_web("web-1", &one);
     agent.register_web("web-2", &two);
     let folder = Folder::new("caddy");
-    let (dns_host, host) = (own_host(84), own_host(85));
+    let dns_host = own_host(84);
+    let host = own_host(85);
     let zone = format!("consul:5300 {{\n  bind {dns_host}\n  forward . {}\n}}\n", agent.dns());
     let mut forwarder = Command::new(coredns.join("bin/coredns"));
     forwarder.args(["-quiet", "-conf", &folder.write("Corefile", &zone)]).stdout(Stdio::null());
@@ -102,7 +106,8 @@ fn caddy_finds_its_servers_through_coredns() {
 fn envoy_reaches_only_healthy_instances() {
     let Some(package) = installed("envoy") else { return };
     let agent = Agent::start(151, &["-node=a"]);
-    let (one, two) = (Site::start(152, "one"), Site::start(153, "two"));
+    let one = Site::start(152, "one");
+    let two = Site::start(153, "two");
     // These accept requests, but their checks have never passed. They are the majority, and one shares its address with `web-1`.
     let failing = [154, 155, 156].map(|last| Site::start(last, "failing"));
     for (number, site) in failing.iter().chain([&one]).enumerate() {
@@ -111,7 +116,8 @@ fn envoy_reaches_only_healthy_instances() {
         assert_eq!(thane(&command.split(' ').collect::<Vec<_>>(), &agent.env()).exit_code, Some(0));
     }
     agent.register_web("web-1", &one);
-    let (folder, host) = (Folder::new("envoy"), own_host(157));
+    let folder = Folder::new("envoy");
+    let host = own_host(157);
     folder.write(
         "envoy.yaml",
         &block(PAGE, "yaml", "static_resources").replace("127.0.0.1", &agent.host).replace("0.0.0.0", &host),

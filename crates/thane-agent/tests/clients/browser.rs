@@ -45,7 +45,8 @@ impl Browser {
         command.args(["--disable-background-networking", "--disable-component-update", "--no-first-run"]);
         command.arg("about:blank").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        let (commands, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+        let commands = child.stdin.take().unwrap();
+        let output = child.stdout.take().unwrap();
         let (sender, answers) = mpsc::channel();
         std::thread::spawn(move || {
             for document in BufReader::new(output).split(0).map_while(Result::ok) {

@@ -64,7 +64,8 @@ impl Network {
             "add table ip cut; add chain ip cut output { type filter hook output priority 0; }".to_owned();
         for other in (0..VOTERS).filter(|other| *other != voter) {
             for (from, to) in [(voter, other), (other, voter)] {
-                let (group, host) = (FIRST_GROUP + from as u32, &self.agents[to].host);
+                let group = FIRST_GROUP + from as u32;
+                let host = &self.agents[to].host;
                 script = format!("{script}; add rule ip cut output meta skgid {group} ip daddr {host} drop");
             }
         }

@@ -68,7 +68,8 @@ const BETA_RPC: u16 = 7374;
 impl Cluster {
     fn start(last: u8) -> Self {
         static BLOCK: LazyLock<Block> = LazyLock::new(Block::take);
-        let (id, host) = (std::process::id(), BLOCK.address(last).to_string());
+        let id = std::process::id();
+        let host = BLOCK.address(last).to_string();
         let folder = std::env::temp_dir().join(format!("thane-clients-{id}-{last}"));
         std::fs::create_dir_all(&folder).unwrap();
         let config = folder.join("alpha.json");

@@ -38,7 +38,8 @@ fn configure(programs: &Path, folder: &Folder, balancer: &str, upstream: &str) -
     let http = format!("http {{ access_log off; {} {upstream} {server} }}", temporary.concat());
     folder.write("nginx.conf", &format!("daemon off; pid nginx.pid; events {{}} {http}"));
     symlink(program().get_program(), folder.path().join("thane")).unwrap();
-    let (real, root) = (programs.join("bin/nginx"), folder.path().display());
+    let real = programs.join("bin/nginx");
+    let root = folder.path().display();
     write_script(
         folder,
         "nginx",
@@ -50,13 +51,15 @@ fn configure(programs: &Path, folder: &Folder, balancer: &str, upstream: &str) -
 fn nginx_follows_a_service() {
     let Some(programs) = installed("nginx") else { return };
     let agent = Agent::start(31, &["-node=a"]);
-    let (one, two) = (Site::start(32, "one"), Site::start(33, "two"));
+    let one = Site::start(32, "one");
+    let two = Site::start(33, "two");
     agent.register_web("web-1", &one);
     let run = |args: &[&str]| assert_eq!(thane(args, &agent.env()).exit_code, Some(0), "{args:?}");
     run(&["services", "register", "-name=web", "-id=without-port"]);
 
     let folder = Folder::new("nginx");
-    let (root, balancer) = (folder.path().display(), format!("{}:8000", own_host(34)));
+    let root = folder.path().display();
+    let balancer = format!("{}:8000", own_host(34));
     fs::create_dir(folder.path().join("conf.d")).unwrap();
     folder.write("web.j2", &block(PAGE, "jinja", "upstream web"));
     let nginx = configure(&programs, &folder, &balancer, "include conf.d/*.conf;");
@@ -98,7 +101,8 @@ fn nginx_follows_a_service() {
 fn nginx_follows_the_members_with_a_tag() {
     let Some(programs) = installed("nginx") else { return };
     let folder = Folder::new("nginx-members");
-    let (root, balancer) = (folder.path().display().to_string(), format!("{}:8000", own_host(35)));
+    let root = folder.path().display().to_string();
+    let balancer = format!("{}:8000", own_host(35));
     let here = |text: &str| text.replace("/etc/nginx/upstreams", &root).replace("/usr/local/bin", &root);
     let upstream = PAGE.split('`').find(|code| code.starts_with("upstream web { include")).unwrap();
     let nginx = configure(&programs, &folder, &balancer, &here(upstream));
@@ -125,7 +129,8 @@ fn nginx_follows_the_members_with_a_tag() {
             ),
         )
     };
-    let (_one, (_site, two)) = (web(37, "one"), web(38, "two"));
+    let _one = web(37, "one");
+    let (_site, two) = web(38, "two");
     wait_for_answers(&balancer, &[(200, "one"), (200, "two")]);
     drop(two);
     wait_for_answers(&balancer, &[(200, "one")]);

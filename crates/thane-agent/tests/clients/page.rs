@@ -268,11 +268,13 @@ const PICTURE_BYTES_MAX: usize = 300_000;
 #[test]
 fn the_picture_of_the_readme_is_made_of_real_agents() {
     let Some(mut browser) = start_browser() else { return };
-    let (site, folder) = (Site::start(110, "shop"), Folder::new("picture"));
+    let site = Site::start(110, "shop");
+    let folder = Folder::new("picture");
     let mut agents: Vec<Agent> = Vec::new();
     for ((name, place, service), last) in CAST.into_iter().zip(111..) {
         let seed = agents.first().map(|seed| format!("-retry-join={}", seed.host));
-        let (name, place) = (format!("-node={name}"), format!("-tag=dc={place}"));
+        let name = format!("-node={name}");
+        let place = format!("-tag=dc={place}");
         let data = format!("-data-dir={}/{last}", folder.path().display());
         let flags: Vec<&str> = [name.as_str(), &place, &data].into_iter().chain(seed.as_deref()).collect();
         let agent = Agent::start(last, &flags);

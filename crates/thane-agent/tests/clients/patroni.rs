@@ -204,7 +204,8 @@ struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     fn start(programs: &'a Programs, folder: &Folder, stores: &[Store; 3], hosts: [u8; 3]) -> Self {
-        let (names, hosts) = (["pg1", "pg2", "pg3"], hosts.map(own_host));
+        let names = ["pg1", "pg2", "pg3"];
+        let hosts = hosts.map(own_host);
         let machines =
             (0..3).map(|at| Machine::start(names[at], &hosts[at], &stores[at], programs, folder)).collect();
         wait_for("a leader", || leader(&hosts));
@@ -272,7 +273,8 @@ fn no_committed_row_is_lost_with_the_machine_of_the_primary() {
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn the_same_failover_is_timed_with_etcd() {
     let (Some(programs), Some(etcd)) = (Programs::installed(), installed("etcd")) else { return };
-    let (folder, host) = (Folder::new("patroni-etcd"), own_host(95));
+    let folder = Folder::new("patroni-etcd");
+    let host = own_host(95);
     let mut command = Command::new(etcd.join("bin/etcd"));
     command.args(
         ["--listen-client-urls", "--advertise-client-urls"].map(|flag| format!("{flag}=http://{host}:2379")),
@@ -388,11 +390,14 @@ fn the_setup_of_the_manual_elects_a_primary_that_dns_finds() {
     const PAGE: &str = include_str!("../../../../docs/how-to/patroni.md");
 
     let Some(programs) = Programs::installed() else { return };
-    let (names, hosts) = (["pg1", "pg2", "pg3"], [161, 162, 163].map(own_host));
+    let names = ["pg1", "pg2", "pg3"];
+    let hosts = [161, 162, 163].map(own_host);
     let folders = names.map(Folder::new);
     // Adapts the text for `pg1` to one of the machines. Because they share a host, each needs its own paths and PostgreSQL port.
     let adapt = |text: String, at: usize| {
-        let (name, host, directory) = (names[at], &hosts[at], folders[at].path().display());
+        let name = names[at];
+        let host = &hosts[at];
+        let directory = folders[at].path().display();
         let mut text = text
             .replace("-node=pg1", &format!("-node={name}"))
             .replace("name: pg1", &format!("name: {name}"))

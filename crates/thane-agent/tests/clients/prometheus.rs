@@ -33,7 +33,8 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
     let flag = format!("-dns-addr={dns}:53");
     let flags = ["-node=a", "-tag=rack=r1", flag.as_str()];
     let agent = Agent::start(41, if has_dns { &flags } else { &flags[..2] });
-    let (one, two) = (Site::start(42, "one"), Site::start(43, "two"));
+    let one = Site::start(42, "one");
+    let two = Site::start(43, "two");
     agent.register_web("web-1", &one);
     let http = agent.http();
     // `refresh_interval` sets the pause between two queries.
@@ -103,7 +104,8 @@ fn wait_for_targets(address: &str, wanted: &BTreeSet<(String, String)>) {
 
 /// Starts Prometheus with this configuration, and returns its address.
 fn start(programs: &Path, last: u8, configuration: &str) -> (String, Reaped, Folder) {
-    let (folder, address) = (Folder::new(&format!("prometheus-{last}")), format!("{}:9090", own_host(last)));
+    let folder = Folder::new(&format!("prometheus-{last}"));
+    let address = format!("{}:9090", own_host(last));
     folder.write("prometheus.yml", configuration);
     let mut prometheus = Command::new(programs.join("bin/prometheus"));
     prometheus.args(["--log.level=error", &format!("--web.listen-address={address}")]);

@@ -17,7 +17,8 @@ fn dnsmasq_forwards_the_domain() {
     let agent = Agent::start(171, &["-node=a"]);
     let site = Site::start(172, "one");
     agent.register_web("web-1", &site);
-    let (folder, host) = (Folder::new("dnsmasq"), own_host(173));
+    let folder = Folder::new("dnsmasq");
+    let host = own_host(173);
     let file = folder.write("consul", &block(PAGE, "text", "server=/").replace("127.0.0.1", &agent.host));
     let mut dnsmasq = Command::new(programs.join("bin/dnsmasq"));
     dnsmasq.args(["--no-daemon", "--no-resolv", "--no-hosts", "--bind-interfaces", "--port=5300"]);

@@ -76,11 +76,13 @@ fn check_takeover(last: u8, signal: &str) {
     // The shortest that a session can have.
     let mut storage = json!({"address": acl.agent.http(), "session_ttl": "10s", "token": acl.token_from_manual("vault/", "")});
     let start = |last| Vault::start(&program, own_host(last), &storage, &folder);
-    let (mut first, second) = (start(last + 1), start(last + 2));
+    let mut first = start(last + 1);
+    let second = start(last + 2);
     first.wait_until(NOT_INITIALIZED);
     let keys = first.run("", &["operator", "init", "-key-shares=1", "-key-threshold=1", "-format=json"]);
     let keys: Value = serde_json::from_str(&keys).unwrap();
-    let (key, token) = (keys["unseal_keys_b64"][0].as_str().unwrap(), keys["root_token"].as_str().unwrap());
+    let key = keys["unseal_keys_b64"][0].as_str().unwrap();
+    let token = keys["root_token"].as_str().unwrap();
     first.run("", &["operator", "unseal", key]);
     first.wait_until(ACTIVE);
     second.wait_until(SEALED);

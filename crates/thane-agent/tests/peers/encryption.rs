@@ -85,7 +85,8 @@ fn refuse_each_other(first: Option<&str>, second: Option<&str>) {
             if let Some(key) = key { launch.key(key) } else { launch }
         };
         for (first_kind, second_kind) in [(Kind::Thane, Kind::Serf), (Kind::Serf, Kind::Thane)] {
-            let (one, two) = (launch(first_kind, first).start(), launch(second_kind, second).start());
+            let one = launch(first_kind, first).start();
+            let two = launch(second_kind, second).start();
             for (joiner, target) in [(&one, &two), (&two, &one)] {
                 let answer = joiner.own_cli(&["join", &target.gossip_address()]);
                 answer.refused("Error joining the cluster: ");

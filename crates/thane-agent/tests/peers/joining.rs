@@ -35,7 +35,8 @@ fn ten_agents_started_apart_become_one_cluster_by_the_join_command_of_either_pro
         let agents: Vec<Agent> = (0..10).map(|n| cluster.agent(BOTH[n % 2]).start()).collect();
         for n in 1..agents.len() {
             // Each agent joins the previous one, alternating between its own CLI and the other CLI.
-            let (joiner, target) = (&agents[n], &agents[n - 1]);
+            let joiner = &agents[n];
+            let target = &agents[n - 1];
             let program = if n % 4 < 2 { joiner.kind() } else { joiner.kind().other() };
             let answer = joiner.join_by(program, &[&target.gossip_address()]);
             assert_eq!(answer.stdout, "Successfully joined cluster by contacting 1 nodes.\n");
@@ -86,7 +87,8 @@ fn a_join_counts_the_addresses_that_answered_and_fails_only_if_none_did() {
                 let answer = joiner.cli(program, &["join", &nobody]).refused("Error joining the cluster: ");
                 assert!(answer.stdout.contains(&nobody), "the address is named: {answer:#?}");
             }
-            let (thane_address, serf_address) = (thane.gossip_address(), serf.gossip_address());
+            let thane_address = thane.gossip_address();
+            let serf_address = serf.gossip_address();
             // Retry if a busy machine stalled either side for longer than the join timeout.
             cluster.wait_for("both to be joined", || {
                 let answer = joiner.own_cli(&["join", &nobody, &thane_address, &serf_address]);

@@ -121,7 +121,8 @@ fn sf_256_a_member_that_knows_no_networks_is_served_by_those_that_do() {
             for member in [&first, &second] {
                 let accusation = format!("{accuses} {}", member.name());
                 cluster.wait_for("an accusation and its refutation", || {
-                    let (log, answers) = (third.log(), member.log());
+                    let log = third.log();
+                    let answers = member.log();
                     let is_refuted = log.contains(&accusation) && answers.contains("memberlist: refuting a ");
                     if is_refuted { Ok(()) } else { Err(format!("{log}\n{answers}")) }
                 });
@@ -142,7 +143,8 @@ fn sf_256_a_serf_agent_is_reached_on_the_network_that_its_tag_names() {
         let flag = format!("-advertise-network=site={}", thane.ip());
         let thane = thane.flag(flag).start();
         let serf = cluster.agent(Kind::Serf);
-        let (ip, announced) = (serf.ip(), Elsewhere::new(cluster));
+        let ip = serf.ip();
+        let announced = Elsewhere::new(cluster);
         let serf = serf
             .flag(announced.flag())
             .tag("thane_networks", &format!("site={ip}:7946"))

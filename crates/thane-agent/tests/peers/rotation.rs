@@ -105,7 +105,8 @@ fn keys_are_rotated_from_every_side_under_load_without_disruption() {
             (&machines[3], Kind::Thane),
         ];
         for ((agent, program), keys) in drivers.into_iter().zip(KEYS.windows(2)) {
-            let (old, new) = (keys[0], keys[1]);
+            let old = keys[0];
+            let new = keys[1];
             step(cluster, agent, program, "-install", new);
             wait_for_keys(cluster, &all, &[old, new]);
             step(cluster, agent, program, "-use", new);

@@ -20,7 +20,8 @@ impl Sink {
     fn start() -> Self {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let values = Arc::new(Values::default());
-        let (reading, kept) = (socket.try_clone().unwrap(), Arc::clone(&values));
+        let reading = socket.try_clone().unwrap();
+        let kept = Arc::clone(&values);
         thread::spawn(move || read(&reading, &kept));
         Self { socket, values }
     }

@@ -92,7 +92,8 @@ pub(crate) fn check_stream(what: &str, found: &str, recorded: &str) {
 /// Compares standard error with the recording. A failing command may add one line with a hint, and must do so unless it
 /// prints the help. A successful command may add a line only if it did less than requested.
 pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
-    let (name, recorded) = (&golden.name, golden.stderr.as_str());
+    let name = &golden.name;
+    let recorded = golden.stderr.as_str();
     if recorded.contains("<usage text") {
         return check_stream(&format!("standard error of {name}"), &answer.stderr, recorded);
     }

@@ -195,14 +195,16 @@ pub(super) fn read(
         return Err(io::Error::other("invalid header"));
     }
     while !state.fill_buf()?.is_empty() {
-        let (mut frame, mut length) = ([0; 2], [0; 4]);
+        let mut frame = [0; 2];
+        let mut length = [0; 4];
         state.read_exact(&mut frame)?;
         state.read_exact(&mut length)?;
         if frame != FRAME {
             return Err(io::Error::other("invalid record"));
         }
         // Grow the buffer as bytes arrive, rather than trusting the declared length.
-        let (length, mut body) = (u64::from(u32::from_be_bytes(length)), Vec::new());
+        let length = u64::from(u32::from_be_bytes(length));
+        let mut body = Vec::new();
         if state.take(length).read_to_end(&mut body)? as u64 != length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

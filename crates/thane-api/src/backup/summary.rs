@@ -88,7 +88,8 @@ impl Summary {
         self.names.extend(name.map(|name| BuildHasherDefault::<DefaultHasher>::default().hash_one(name)));
         match record {
             Record::Consistent(position) => {
-                (self.revision, self.consistent) = (Some(position.revision), Some(Keys::default()));
+                self.revision = Some(position.revision);
+                self.consistent = Some(Keys::default());
             }
             Record::ConsistentKey(pair) => {
                 started(self.consistent.as_mut())?.add(&pair.key, pair.value.len());

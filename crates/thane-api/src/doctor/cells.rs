@@ -49,7 +49,8 @@ fn unreachable(view: &View) -> impl Iterator<Item = Finding> {
     view.diagnosis.cells_unreachable.iter().map(|(cell, reason)| {
         // An error states the problem and, after a semicolon, the fix.
         let (problem, fix) = reason.split_once("; ").unwrap_or((reason, "run 'thane doctor' in that cell"));
-        let (what, remedy) = (format!("cannot be reached: {problem}"), format!("To fix this, {fix}."));
+        let what = format!("cannot be reached: {problem}");
+        let remedy = format!("To fix this, {fix}.");
         Finding::new(Severity::Warning, "cell-unreachable", format!("cell {cell}"), what, remedy)
     })
 }

@@ -316,7 +316,8 @@ fn keys(own: &View) -> Vec<Finding> {
         findings.push(Finding::new(Severity::Warning, "keys-unknown", "keyring", failure, remedy));
         return findings;
     }
-    let (asked, answered) = (health.keys_asked.unwrap_or(0), health.keys_answered.unwrap_or(0));
+    let asked = health.keys_asked.unwrap_or(0);
+    let answered = health.keys_answered.unwrap_or(0);
     if answered < asked {
         let what = format!("{} of {asked} members did not report their keys", asked - answered);
         let remedy = "Do not change keys until all members respond, or some may miss the new key. Run 'thane \
@@ -353,9 +354,11 @@ fn differences(own: &View, peer: &View) -> Vec<Finding> {
     let by_name = |view: &View| -> BTreeMap<String, Member> {
         view.members.iter().map(|member| (member.name.clone(), member.clone())).collect()
     };
-    let (ours, theirs) = (by_name(own), by_name(peer));
+    let ours = by_name(own);
+    let theirs = by_name(peer);
     let names: BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();
-    let (a, b) = (own.name(), peer.name());
+    let a = own.name();
+    let b = peer.name();
     let mut findings = Vec::new();
     if !ours.contains_key(b) && !theirs.contains_key(a) {
         let what = format!("{a} and {b} do not know each other: they are in different clusters");

@@ -69,7 +69,9 @@ impl Finding {
         what: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
-        let (subject, what, remedy) = (subject.into(), what.into(), remedy.into());
+        let subject = subject.into();
+        let what = what.into();
+        let remedy = remedy.into();
         Self { severity, kind, subject, what, remedy, headline: None }
     }
 
@@ -81,14 +83,17 @@ impl Finding {
         remedy: impl Into<String>,
         since: Option<u64>,
     ) -> Self {
-        let (subject, what, remedy) = (subject.to_owned(), what.into(), remedy.into());
+        let subject = subject.to_owned();
+        let what = what.into();
+        let remedy = remedy.into();
         self.headline = Some(Headline { subject, what, remedy, since });
         self
     }
 
     /// Converts the finding for the web UI.
     pub(super) fn entry(&self) -> FindingEntry {
-        let (severity, kind) = (self.severity.name(), self.kind);
+        let severity = self.severity.name();
+        let kind = self.kind;
         match &self.headline {
             Some(Headline { subject, what, remedy, since }) => FindingEntry {
                 severity,

@@ -14,7 +14,8 @@ pub const COUNT_MAX: usize = 1000;
 /// Returns the problem and its remedy. They name no key, because the reader may not be allowed to list keys.
 pub fn describe(hidden: &HiddenKeys) -> Option<(String, String)> {
     let served = KeySpace::named(&hidden.served)?;
-    let (name, there) = (served.name(), served.other().noun());
+    let name = served.name();
+    let there = served.other().noun();
     let keys = match hidden.count {
         1 => "1 key exists".to_owned(),
         count if count < COUNT_MAX as u64 => format!("{count} keys exist"),

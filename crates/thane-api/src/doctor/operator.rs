@@ -37,7 +37,8 @@ const REJECTIONS: [(Counter, &str, Severity, &str, &str); 3] = [
 ];
 
 pub(super) fn checks(view: &View) -> Vec<Finding> {
-    let (name, replica) = (view.name(), &view.diagnosis.replica_operator);
+    let name = view.name();
+    let replica = &view.diagnosis.replica_operator;
     let mut findings = Vec::new();
     let mut add = |severity, kind, what: String, remedy| {
         findings.push(Finding::new(severity, kind, SUBJECT, what, remedy));

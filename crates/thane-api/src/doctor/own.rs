@@ -471,7 +471,8 @@ fn topics(view: &View) -> Vec<Finding> {
     });
     let doubters: Vec<&str> = view.diagnosis.key_doubted_by.iter().map(String::as_str).collect();
     let distrusted = (!doubters.is_empty()).then(|| {
-        let (name, doubters) = (view.name(), doubters.join(", "));
+        let name = view.name();
+        let doubters = doubters.join(", ");
         Finding::new(
             Severity::Error,
             "own-key",
@@ -491,7 +492,8 @@ fn topics(view: &View) -> Vec<Finding> {
 
 /// Reports a watched counter: with its full severity if it grew recently, and otherwise as a note.
 fn counted(view: &View, watched: &Watched) -> Option<Finding> {
-    let (mut recent, total) = ((watched.counter)(&view.recent), (watched.counter)(&view.total));
+    let mut recent = (watched.counter)(&view.recent);
+    let total = (watched.counter)(&view.total);
     if watched.kind == "accused" {
         // Refutations that concern the previous run have a separate finding.
         recent = recent.saturating_sub(view.refuted_at_start);

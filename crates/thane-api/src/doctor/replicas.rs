@@ -136,7 +136,8 @@ const fn store_capacities(remedy: &'static str) -> [Capacity; 2] {
 pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
     REPLICAS.iter().filter_map(|replica| {
         let section = (replica.section)(&view.diagnosis);
-        let (state, age_ms) = (section.freshness.as_deref()?, section.age_ms.unwrap_or(0));
+        let state = section.freshness.as_deref()?;
+        let age_ms = section.age_ms.unwrap_or(0);
         let stale_since =
             (state == "stale").then(|| view.diagnosis.agent.wall_clock_ms.saturating_sub(age_ms));
         let (kind, severity, what) = match state {

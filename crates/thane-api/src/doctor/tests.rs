@@ -223,7 +223,8 @@ fn a_restart_is_not_blamed_on_host_load() {
     own.refuted_at_start = 1;
     assert_eq!(kinds(&checks::all(&own, &[], &[])), [("restarted", Severity::Note)]);
     // A few minutes later, another member accuses it again.
-    (own.total.refutations, own.recent.refutations) = (2, 2);
+    own.total.refutations = 2;
+    own.recent.refutations = 2;
     assert_eq!(
         kinds(&checks::all(&own, &[], &[])),
         [("accused", Severity::Warning), ("restarted", Severity::Note)]
@@ -251,7 +252,8 @@ fn a_wrong_key_is_not_blamed_on_the_firewall() {
 #[test]
 fn keys_must_be_on_all_members_and_one_of_them_in_use() {
     let encrypted = ("health", "encrypted", "true");
-    let (asked, answered) = (("health", "keys_asked", "3"), ("health", "keys_answered", "3"));
+    let asked = ("health", "keys_asked", "3");
+    let answered = ("health", "keys_answered", "3");
     let good = [encrypted, asked, answered, ("keys", "K1", "3"), ("primary_keys", "K1", "3")];
     check(&good, &[]);
     check(
@@ -271,8 +273,8 @@ fn keys_must_be_on_all_members_and_one_of_them_in_use() {
 
 #[test]
 fn a_report_identifies_keys_without_revealing_them() {
-    let (first, second) =
-        ("T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=", "mP5l5NpJ6SKQB0bP7DRfk6aJeT6x604J3ToJKJYH1Fs=");
+    let first = "T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=";
+    let second = "mP5l5NpJ6SKQB0bP7DRfk6aJeT6x604J3ToJKJYH1Fs=";
     let values = [
         ("health", "encrypted", "true"),
         ("health", "keys_asked", "3"),
@@ -479,7 +481,8 @@ fn troubled_members_are_reported_with_the_cause() {
     )
     .in_short("b", "b has failed", "Start it.", Some(8000));
     assert_eq!(checks::all(&own, &[why.clone()], &[]), [wanted]);
-    (why.status, why.state) = ("alive".to_owned(), "suspect".to_owned());
+    why.status = "alive".to_owned();
+    why.state = "suspect".to_owned();
     let own = view("a", ALIVE, &[]);
     assert_eq!(kinds(&checks::all(&own, &[why.clone()], &[])), [("member-suspect", Severity::Warning)]);
     why.status = "leaving".to_owned();

@@ -34,7 +34,8 @@ impl View {
     /// Builds a view from an agent's responses.
     pub fn new(rpc_addr: &str, diagnosis: Diagnosis, mut members: Vec<Member>) -> Self {
         members.sort_by(|a, b| a.name.cmp(&b.name));
-        let (total, recent) = (Counters::of(&diagnosis.total), Counters::of(&diagnosis.recent));
+        let total = Counters::of(&diagnosis.total);
+        let recent = Counters::of(&diagnosis.recent);
         Self { rpc_addr: rpc_addr.to_owned(), members, diagnosis, total, recent, ..Self::default() }
     }
 

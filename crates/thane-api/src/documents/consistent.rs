@@ -17,7 +17,8 @@ pub struct ConsistentKeyDocument {
 
 impl ConsistentKeyDocument {
     pub fn of(key: ConsistentKey) -> Self {
-        let (holder, ConsistentKey { key, value, version, .. }) = (Holder::of(&key), key);
+        let holder = Holder::of(&key);
+        let ConsistentKey { key, value, version, .. } = key;
         let entry = KeyEntry { key, value: KeyValue::Value(value), version, ..KeyEntry::default() };
         Self { key: KeyDocument::of(&entry), holder }
     }

@@ -24,7 +24,10 @@ pub struct TopicEntry<'a> {
 impl<'a> TopicEntry<'a> {
     pub fn of(topic: &'a Topic) -> Self {
         let Topic { name, by, settings, messages, bytes, waiting, differs } = topic;
-        let (messages, bytes, waiting, differs) = (*messages, *bytes, *waiting, *differs);
+        let messages = *messages;
+        let bytes = *bytes;
+        let waiting = *waiting;
+        let differs = *differs;
         Self { name, by, settings, messages, bytes, waiting, differs }
     }
 }

@@ -15,7 +15,8 @@ fn distance(a: Point, b: Point) -> f64 {
 pub(super) fn flatten(trips: &[Vec<Option<f64>>]) -> Vec<Point> {
     // Any deterministic spiral works as a starting layout.
     let begin = |at: usize| {
-        let (angle, radius) = (2.4 * at as f64, at as f64 + 1.0);
+        let angle = 2.4 * at as f64;
+        let radius = at as f64 + 1.0;
         (radius * angle.cos(), radius * angle.sin())
     };
     let mut points: Vec<_> = (0..trips.len()).map(begin).collect();
@@ -29,7 +30,9 @@ pub(super) fn flatten(trips: &[Vec<Option<f64>>]) -> Vec<Point> {
 /// long ones.
 fn improved(at: usize, points: &[Point], trips: &[Option<f64>]) -> Point {
     let own = points[at];
-    let (mut x, mut y, mut weights) = (0.0, 0.0, 0.0);
+    let mut x = 0.0;
+    let mut y = 0.0;
+    let mut weights = 0.0;
     for (other, trip) in
         points.iter().zip(trips).enumerate().filter(|(other, _)| *other != at).map(|(_, it)| it)
     {
@@ -50,15 +53,14 @@ fn upright(points: Vec<Point>) -> Vec<Point> {
     let centred: Vec<Point> =
         points.iter().map(|point| (point.0 - sum.0 / count, point.1 - sum.1 / count)).collect();
     let product = |of: fn(&Point) -> f64| centred.iter().map(of).sum::<f64>();
-    let (xx, yy, xy) = (
-        product(|point| point.0 * point.0),
-        product(|point| point.1 * point.1),
-        product(|point| point.0 * point.1),
-    );
+    let xx = product(|point| point.0 * point.0);
+    let yy = product(|point| point.1 * point.1);
+    let xy = product(|point| point.0 * point.1);
     let (sin, cos) = (-0.5 * (2.0 * xy).atan2(xx - yy)).sin_cos();
     let turned: Vec<Point> = centred.iter().map(|(x, y)| (x * cos - y * sin, x * sin + y * cos)).collect();
     let flip = |value: f64| if value > 0.0 { -1.0 } else { 1.0 };
-    let (flip_x, flip_y) = (flip(turned[0].0), flip(turned[0].1));
+    let flip_x = flip(turned[0].0);
+    let flip_y = flip(turned[0].1);
     turned.into_iter().map(|(x, y)| (x * flip_x, y * flip_y)).collect()
 }
 

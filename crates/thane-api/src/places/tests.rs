@@ -35,7 +35,8 @@ fn at(x: f64) -> Coordinate {
 
 /// Builds members in several sites, each at the given distance in milliseconds from the first.
 fn cluster(sites: &[(&str, f64, usize)]) -> (Vec<Member>, Measured) {
-    let (mut members, mut coordinates) = (Vec::new(), BTreeMap::new());
+    let mut members = Vec::new();
+    let mut coordinates = BTreeMap::new();
     for (site, (dc, ms, count)) in sites.iter().enumerate() {
         for number in 0..*count {
             let member = member(&format!("m{site}-{number:02}"), dc);
@@ -123,7 +124,8 @@ fn a_place_is_silent_when_its_members_fail_together() {
     let at = |seconds| Time::from_start(Duration::from_secs(seconds));
     let mut fail = |first: usize, count: usize, seconds: &[u64]| {
         for (member, seconds) in members[first..first + count].iter_mut().zip(seconds) {
-            (member.status, member.state_since) = (Status::Failed, at(*seconds));
+            member.status = Status::Failed;
+            member.state_since = at(*seconds);
         }
         let silent = places.silent(&members);
         silent

@@ -43,7 +43,9 @@ fn rules_for_the_service_mesh_are_ignored_with_a_warning() {
 #[test]
 fn only_the_rules_for_the_default_namespace_and_partition_count() {
     let key = |prefix: &str, policy: &str| format!("key_prefix \"{prefix}\" {{ policy = \"{policy}\" }}\n");
-    let (read, write, secret) = (key("", "read"), key("", "write"), key("secret/", "deny"));
+    let read = key("", "read");
+    let write = key("", "write");
+    let secret = key("secret/", "deny");
     for (text, expected) in [
         (format!("identity_prefix \"\" {{ policy = \"write\" }}\n{read}"), read.clone()),
         (

@@ -62,11 +62,13 @@ fn show(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure>
 }
 
 fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
-    let (change, now) = (SignedChange::begin_edit(parsed, "deleting the policy")?, SystemTime::now());
+    let change = SignedChange::begin_edit(parsed, "deleting the policy")?;
+    let now = SystemTime::now();
     let valid = change.known.tokens().filter(|token| !token.is_expired(now));
     let users: Vec<_> = valid.filter(|token| token.policies.iter().any(|policy| policy == name)).collect();
     let mut gains: Vec<_> = users.iter().filter_map(|token| gain(&change.known, token, name)).collect();
-    let (users, signed) = (users.len(), change.key.delete_policy(&change.known, name, now));
+    let users = users.len();
+    let signed = change.key.delete_policy(&change.known, name, now);
     if signed.is_ok() && !gains.is_empty() && !parsed.bool("force") {
         gains.sort_unstable();
         refuse_on_terminal(

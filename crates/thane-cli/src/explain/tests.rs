@@ -100,7 +100,8 @@ It has never responded to a probe from web-1.
 
 web-1 has recorded no state changes for db-1.";
     assert_eq!(as_text(&why, &TimeZone::UTC, 100), expected);
-    (why.reached_at, why.network) = ("192.168.7.3:7946".to_owned(), "site".to_owned());
+    why.reached_at = "192.168.7.3:7946".to_owned();
+    why.network = "site".to_owned();
     let text = as_text(&why, &TimeZone::UTC, 100);
     assert_eq!(text.lines().nth(1), Some("web-1 reaches it at 192.168.7.3:7946, on network site."));
 }
@@ -181,6 +182,7 @@ fn json_has_the_documented_shape() {
 }"#;
     let mut why = failed();
     why.evidence.remove(0);
-    (why.reached_at, why.network) = ("192.168.7.3:7946".to_owned(), "site".to_owned());
+    why.reached_at = "192.168.7.3:7946".to_owned();
+    why.network = "site".to_owned();
     assert_eq!(as_json(&ExplanationDocument::of(&why)).unwrap(), expected);
 }

@@ -123,8 +123,8 @@ fn short_of_quorum<'a>(
         let group: Vec<_> = group.iter().filter(|it| it.state != VoterState::Learns).collect();
         let alive: Vec<_> = group.iter().copied().filter(|it| is_alive(&it.member)).collect();
         let others = alive.iter().copied().filter(|it| it.member != name && works(it));
-        let (others, needed): (Vec<_>, _) =
-            (others.map(|it| it.member.as_str()).collect(), group.len() / 2 + 1);
+        let others: Vec<_> = others.map(|it| it.member.as_str()).collect();
+        let needed = group.len() / 2 + 1;
         (alive.len() >= needed && alive.iter().any(|it| it.member == name) && others.len() < needed)
             .then_some(others)
     })
@@ -147,7 +147,8 @@ fn warn_of_tokens(change: &mut SignedChange, member: &MemberIdentity) -> Result<
             && of_token.filter_map(Grant::of).any(|grant| grant.excludes_voters())
     };
     for token in list(&mut change.client, &request)?.tokens.iter().filter(|token| !token.is_closed) {
-        let (id, names) = (&token.id, &token.names);
+        let id = &token.id;
+        let names = &token.names;
         if *id == member.token && names.ends_with('*') {
             warn(&format!(
                 "revoking '{}' also closes the join token for '{names}', so new machines with that token will be \

@@ -42,7 +42,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         first => first.map_err(|error| failed("reading keys", &error))?,
     };
     // Another cell keeps no state between requests, so its pages may come from different moments.
-    let (first_revision, mut is_atomic) = (page.revision, true);
+    let first_revision = page.revision;
+    let mut is_atomic = true;
     loop {
         write(parsed, page.keys.iter().map(|ExportedKey { entry, flags }| (entry, *flags)), output)?;
         let Some(last) = page.keys.last().filter(|_| !page.is_last) else { break };

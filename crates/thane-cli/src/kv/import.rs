@@ -62,7 +62,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut import =
         Import { parsed: parsed.clone(), keys, unit: LINE, waiting: Vec::new(), bytes: 0, count: 0 };
     let mut lines = (1..).zip(as_utf8(name, input)?.lines());
-    let (mut is_empty, mut has_consul_lines) = (true, false);
+    let mut is_empty = true;
+    let mut has_consul_lines = false;
     while let Some((number, line)) = lines.next() {
         let line = line.map_err(|error| import.stop(number, &unreadable(number, &error)))?;
         let line = line.trim_start_matches(BYTE_ORDER_MARK).trim();

@@ -71,7 +71,8 @@ impl Keys {
     }
 
     pub(super) fn in_space(parsed: &Parsed, space: KeySpace) -> Result<Self, Failure> {
-        let (client, is_stale) = (connection::connect(parsed)?, parsed.is_on("stale"));
+        let client = connection::connect(parsed)?;
+        let is_stale = parsed.is_on("stale");
         Ok(Self { client, space, is_stale, parsed: parsed.clone(), is_old: false })
     }
 
@@ -142,7 +143,9 @@ impl Keys {
 
     /// Waits for the next updates of a watch. The number 0 starts a watch.
     pub(crate) fn watch(&mut self, prefix: &str, watch: u64) -> Result<KeyUpdates, RpcError> {
-        let (prefix, wait_ns, is_stale) = (prefix.to_owned(), WAIT.as_nanos() as u64, self.is_stale);
+        let prefix = prefix.to_owned();
+        let wait_ns = WAIT.as_nanos() as u64;
+        let is_stale = self.is_stale;
         if self.is_consistent() {
             self.client.call(&WatchConsistentKeys { prefix, watch, wait_ns, is_stale })
         } else {
@@ -166,7 +169,8 @@ impl Keys {
                 }
                 found => found?,
             };
-        let (there, flag) = (other.noun(), other.name());
+        let there = other.noun();
+        let flag = other.name();
         Ok(is_found.then(|| match (is_whole, prefix) {
             (true, key) => format!("'{key}' exists in {there}; add -{flag} to use it."),
             (false, "") => format!("There are keys in {there}; add -{flag} to use them."),

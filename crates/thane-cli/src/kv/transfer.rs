@@ -38,7 +38,8 @@ pub(super) fn flags() -> FlagSet {
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let to =
         KeySpace::named(parsed.string("to")).ok_or(Failure::Usage("Specify -to=consistent or -to=store."))?;
-    let (from, prefix) = (to.other(), the_prefix(parsed)?);
+    let from = to.other();
+    let prefix = the_prefix(parsed)?;
     let mut keys = Keys::in_space(parsed, from)?;
     let unread = |error| failed("reading keys", &error);
     let spaces = keys.spaces().map_err(unread)?;
@@ -54,11 +55,14 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             format!("Set kv = \"{}\" on every agent first. Or stop all writes, and add -copy.", to.name()),
         ));
     }
-    let (source, destination) = (export(client, from, prefix)?, export(client, to, prefix)?);
+    let source = export(client, from, prefix)?;
+    let destination = export(client, to, prefix)?;
     let locks =
         if from == KeySpace::Consistent { held(client, prefix).map_err(unread)? } else { BTreeSet::new() };
 
-    let (mut writes, mut deletions, mut rejected) = (Vec::new(), Vec::new(), 0);
+    let mut writes = Vec::new();
+    let mut deletions = Vec::new();
+    let mut rejected = 0;
     for (key, ExportedKey { entry, flags }) in source.into_iter().filter(|(key, _)| !is_internal(key)) {
         let stays = |reason: &str| complain(&format!("{key:?} stays in {}: {reason}.\n", from.noun()));
         match (&entry.value, destination.get(&key)) {
@@ -168,7 +172,8 @@ fn replace(client: &mut Client, space: KeySpace, changes: Vec<ReplacedKey>) -> R
     let size = |change: &ReplacedKey| change.key.len() + change.value.as_ref().map_or(0, Vec::len);
     let mut changes = changes.into_iter().peekable();
     while let Some(first) = changes.next() {
-        let (mut bytes, mut keys) = (size(&first), vec![first]);
+        let mut bytes = size(&first);
+        let mut keys = vec![first];
         while let Some(next) =
             changes.next_if(|next| keys.len() < BATCH_MAX.0 && bytes + size(next) <= BATCH_MAX.1)
         {

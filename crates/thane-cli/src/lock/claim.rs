@@ -209,19 +209,24 @@ impl Claim {
         match (reply, &mut self.session) {
             (Reply::Session(id), _) => {
                 self.session = Some(Session { id, renewed: sent, renew_at, fence: None });
-                (self.step_at, self.has_begun, self.doubtful_since) = (Some(now), true, None);
+                self.step_at = Some(now);
+                self.has_begun = true;
+                self.doubtful_since = None;
             }
             (Reply::Done, Some(session)) if matches!(request, Request::Renew(_)) => {
-                (session.renewed, session.renew_at) = (sent, renew_at);
+                session.renewed = sent;
+                session.renew_at = renew_at;
             }
             (Reply::Lock(LockTaken { fence: 0, holder }), _) => {
-                (self.step_at, self.doubtful_since) = (Some(now), None);
+                self.step_at = Some(now);
+                self.doubtful_since = None;
                 if self.is_overdue(now) {
                     self.outcome = Some(Outcome::NotFree(holder));
                 }
             }
             (Reply::Lock(LockTaken { fence, .. }), Some(session)) => {
-                (session.fence, self.step_at) = (Some(fence), Some(now + VERIFY));
+                session.fence = Some(fence);
+                self.step_at = Some(now + VERIFY);
                 session.renew_at = session.renew_at.and(Some(session.renewed + self.lease / RENEWALS));
             }
             (Reply::NotHeld, _) if self.is_holding => self.is_revoked = true,
@@ -242,7 +247,8 @@ impl Claim {
         if self.is_holding {
             self.is_revoked = true;
         } else {
-            (self.session, self.step_at) = (None, Some(now));
+            self.session = None;
+            self.step_at = Some(now);
         }
     }
 

@@ -142,7 +142,8 @@ impl Job {
     pub(super) fn terminate(&mut self, kill_at: Instant) {
         let processes = self.processes();
         send(Signal::TERM, processes.into_iter().filter(|pid| self.terminated.insert(*pid)));
-        (self.is_interrupted, self.kill_at) = (true, earliest([self.kill_at, Some(kill_at)]));
+        self.is_interrupted = true;
+        self.kill_at = earliest([self.kill_at, Some(kill_at)]);
     }
 
     /// Returns the command's exit status once the whole job has ended. Call this after every event.

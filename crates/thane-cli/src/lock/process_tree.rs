@@ -44,7 +44,8 @@ impl ProcessTree {
     /// These processes and all their descendants, parents first.
     pub(super) fn with_descendants(&self, roots: impl IntoIterator<Item = RawPid>) -> Vec<RawPid> {
         let mut seen: BTreeSet<RawPid> = roots.into_iter().collect();
-        let (mut all, mut next) = (seen.iter().copied().collect::<Vec<_>>(), 0);
+        let mut all = seen.iter().copied().collect::<Vec<_>>();
+        let mut next = 0;
         while let Some(&parent) = all.get(next) {
             all.extend(self.children(parent).filter(|child| seen.insert(*child)));
             next += 1;

@@ -38,8 +38,10 @@ impl Requests {
 
     /// Starts a request. Its response arrives as an event.
     pub(super) fn send(&mut self, request: Request) {
-        let (shared, is_first) = (Arc::clone(&self.shared), std::mem::take(&mut self.is_first));
-        let (unsent, sent) = (request.clone(), lease_time());
+        let shared = Arc::clone(&self.shared);
+        let is_first = std::mem::take(&mut self.is_first);
+        let unsent = request.clone();
+        let sent = lease_time();
         let started = thread::Builder::new().spawn(move || {
             let open = lock(&shared.idle).pop().filter(Client::is_open);
             let address = shared.parsed.string("rpc-addr");
@@ -71,7 +73,8 @@ impl Shared {
         let result = match request {
             Request::Open { lease } => {
                 // Session names have a lower length limit than keys.
-                let (name, lease_ms) = (format!("thane lock {:.120}", self.name), lease.as_millis() as u64);
+                let name = format!("thane lock {:.120}", self.name);
+                let lease_ms = lease.as_millis() as u64;
                 client
                     .call(&ChangeSession { name, lease_ms, ..ChangeSession::new(SessionChange::Open, "") })
                     .map(Reply::Session)
@@ -83,7 +86,9 @@ impl Shared {
                 client.call(&ChangeSession::new(SessionChange::End, id)).map(|_id| Reply::Done)
             }
             Request::Take { session, wait } => {
-                let (name, session, value) = (self.name.clone(), session.clone(), self.holder.clone().into());
+                let name = self.name.clone();
+                let session = session.clone();
+                let value = self.holder.clone().into();
                 let wait_ns = WAIT_MAX.min(*wait).as_nanos() as u64;
                 client.call(&TakeLock { name, session, value, wait_ns }).map(Reply::Lock)
             }

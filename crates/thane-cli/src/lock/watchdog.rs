@@ -129,7 +129,9 @@ fn watch_parent(parent: u32, unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>,
         io::stdin().lines().map_while(Result::ok).map_while(parse).try_for_each(|limit| sender.send(limit))
     });
     let path = format!("/proc/{parent}/task/{parent}/children");
-    let (mut children, mut deadline, mut command) = (BTreeSet::new(), None::<Instant>, None);
+    let mut children = BTreeSet::new();
+    let mut deadline = None::<Instant>;
+    let mut command = None;
     loop {
         // The parent may have died even before this process started. In that case, the process ID may now belong to
         // another process, whose children are not part of the job.

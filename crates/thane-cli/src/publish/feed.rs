@@ -81,7 +81,8 @@ impl<'a> Feed<'a> {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(self.broken_off(&format!("Error reading standard input: {error}"))),
             };
-            let (read, is_over) = (there.len(), there.is_empty());
+            let read = there.len();
+            let is_over = there.is_empty();
             let mut messages = Vec::new();
             for piece in there.split_inclusive(|byte| *byte == b'\n') {
                 line.extend_from_slice(piece);
@@ -115,7 +116,8 @@ impl<'a> Feed<'a> {
     /// Publishes a batch of lines, retrying while the agent is down. The lines may be published twice if the agent
     /// stopped before it responded.
     fn publish(&mut self, messages: &[Vec<u8>]) -> Result<(), Failure> {
-        let (mut trouble_since, mut is_in_doubt) = (None, false);
+        let mut trouble_since = None;
+        let mut is_in_doubt = false;
         loop {
             let failed = match self.attempt(messages, trouble_since.is_some()) {
                 Ok(published) => {

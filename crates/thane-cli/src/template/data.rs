@@ -191,7 +191,10 @@ fn members(client: &mut Client) -> Result<Value, Error> {
     members.sort_by(|a, b| a.name.cmp(&b.name));
     let members = members.into_iter().map(|member| {
         let address = ip_of(&member).map(|ip| ip.to_string()).unwrap_or_default();
-        let (name, port, status, tags) = (member.name, member.port, member.status, member.tags);
+        let name = member.name;
+        let port = member.port;
+        let status = member.status;
+        let tags = member.tags;
         MemberData { name, host: host(&address), address, port, status, tags }
     });
     Ok(Value::from_serialize(members.collect::<Vec<_>>()))

@@ -113,7 +113,8 @@ fn wordwrap(text: &str, arguments: Rest<Value>) -> Result<String, Error> {
 fn xmlattr(attributes: &Value) -> Result<Value, Error> {
     let mut text = String::new();
     for name in attributes.try_iter()? {
-        let (value, name) = (attributes.get_item(&name)?, name.to_string());
+        let value = attributes.get_item(&name)?;
+        let name = name.to_string();
         if name.contains(|c: char| c.is_whitespace() || "/>=".contains(c)) {
             let problem = format!("{name:?} is not a valid attribute name");
             return Err(Error::new(minijinja::ErrorKind::InvalidOperation, problem));

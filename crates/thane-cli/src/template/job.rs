@@ -59,7 +59,8 @@ impl Job {
         }
         self.warnings = warnings;
 
-        let (target, deadline) = (Arc::clone(&self.target), Instant::now() + HEAD_START);
+        let target = Arc::clone(&self.target);
+        let deadline = Instant::now() + HEAD_START;
         let (report, result) = mpsc::channel();
         let write = move || {
             // The receiver is only gone when the process is exiting.

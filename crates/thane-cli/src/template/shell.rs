@@ -36,7 +36,8 @@ fn run_within(mut shell: Command, limit: Duration) -> Result<ExitStatus, ShellEr
     // The hung process is usually a child of the shell, so kill the whole process group.
     #[cfg(unix)]
     std::os::unix::process::CommandExt::process_group(&mut shell, 0);
-    let (mut child, started) = (shell.spawn()?, Instant::now());
+    let mut child = shell.spawn()?;
+    let started = Instant::now();
     let mut interval = Backoff::new(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
     loop {
         if let Some(status) = child.try_wait()? {

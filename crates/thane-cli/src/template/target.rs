@@ -124,7 +124,8 @@ mod tests {
     fn a_file_changes_only_if_the_check_accepts_it() {
         let folder = std::env::temp_dir().join(format!("thane-template-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
-        let (path, marker) = (folder.join("it's.conf"), folder.join("told"));
+        let path = folder.join("it's.conf");
+        let marker = folder.join("told");
         let text = format!("in:{}:echo again >> '{}'", path.display(), marker.display());
         let target = Target::parse(&text, Some("grep -q good {}"), None).unwrap();
         assert_eq!(target.write("good").unwrap(), Written::New);

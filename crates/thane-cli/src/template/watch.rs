@@ -36,7 +36,8 @@ impl Watch {
         // A single pending notification covers all later changes.
         let (sender, changes) = sync_channel(1);
         for follow in [follow_members, follow_services, follow_keys] {
-            let (parsed, sender) = (parsed.clone(), sender.clone());
+            let parsed = parsed.clone();
+            let sender = sender.clone();
             let watching = move || {
                 loop {
                     if let Ok(keys) = connect_to_keys(&parsed) {

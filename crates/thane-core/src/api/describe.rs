@@ -225,7 +225,8 @@ fn names(relays: &[&Relay]) -> String {
 
 /// Formats a duration for display: `0.4ms`, `850ms`, `4.2s`, `12s`, `3m`, `5h`, `2d`.
 pub fn span(span: Duration) -> String {
-    let (millis, secs) = (span.as_secs_f64() * 1e3, span.as_secs());
+    let millis = span.as_secs_f64() * 1e3;
+    let secs = span.as_secs();
     match secs {
         0 if millis < 9.95 => format!("{millis:.1}ms"),
         0 => format!("{millis:.0}ms"),

@@ -62,7 +62,8 @@ impl Context {
         };
         // Store nothing for a member that was erased in the meantime.
         let Some(id) = self.table.find(name).filter(|id| self.table[*id].status.is_some()) else { return };
-        let (entry, rng) = (self.table.aside(id), &mut self.rng);
+        let entry = self.table.aside(id);
+        let rng = &mut self.rng;
         let mut filter = entry.measured().map(|measured| measured.filter.clone()).unwrap_or_default();
         let before = self.measurements.is_some().then(|| vivaldi.coordinate().clone());
         match vivaldi.update(&mut filter, &other, rtt, &mut || rng.unit()) {

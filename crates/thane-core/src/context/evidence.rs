@@ -15,9 +15,11 @@ use crate::util::time::Time;
 impl Context {
     /// Records the evidence for a change that was just applied.
     pub(crate) fn record(&mut self, id: MemberId, cause: &Cause) {
-        let (now, health) = (self.now, self.awareness.score());
+        let now = self.now;
+        let health = self.awareness.score();
         let entry = &mut self.table[id];
-        let (state, incarnation) = (entry.state, entry.incarnation);
+        let state = entry.state;
+        let incarnation = entry.incarnation;
         let rtt = entry.answered().and_then(Answered::rtt);
         entry.add_evidence(Evidence { at: now, state, incarnation, cause: cause.clone(), health, rtt });
     }

@@ -39,7 +39,8 @@ impl Context {
 
     /// Handles a member that the detector found alive after it was dead, left or unknown.
     pub(crate) fn member_joined(&mut self, id: MemberId, cause: Cause) {
-        let (now, flap) = (self.now, self.config.flap_timeout);
+        let now = self.now;
+        let flap = self.config.flap_timeout;
         let entry = &self.table[id];
         let mut status = Status::Alive;
         match entry.status {

@@ -137,7 +137,8 @@ impl Near {
         if rtt <= Duration::from_micros(reach.into()) {
             return 1.0;
         }
-        let (rtt, there) = (rtt.as_secs_f32(), Spot::of(&measured.coordinate));
+        let rtt = rtt.as_secs_f32();
+        let there = Spot::of(&measured.coordinate);
         // If the coordinates mispredict the round trip to this member, they cannot be trusted for other distances.
         if !(rtt / 2.0..=rtt * 2.0).contains(&there.apart(ours)) {
             return 1.0;
@@ -190,7 +191,8 @@ impl Context {
     ) -> Vec<MemberId> {
         let mut chosen = self.choose_with_keys(k, &wanted);
         let Some(vivaldi) = self.vivaldi.as_ref().filter(|_| self.prefers_near()) else { return chosen };
-        let (ours, live) = (Spot::of(vivaldi.coordinate()), self.table.live());
+        let ours = Spot::of(vivaldi.coordinate());
+        let live = self.table.live();
         for at in 0..chosen.len() {
             let entry = &self.table[chosen[at]];
             if !entry.is_live() || self.rng.unit() < f64::from(self.near.share_of(entry, &ours, live)) {

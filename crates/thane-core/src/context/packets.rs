@@ -66,7 +66,8 @@ impl Context {
         target: SocketAddr,
         nack: bool,
     ) -> Vec<u8> {
-        let ((source, source_port), (ip, len)) = (self.source(), ip_bytes(target.ip()));
+        let (source, source_port) = self.source();
+        let (ip, len) = ip_bytes(target.ip());
         let request = IndirectPing {
             seq,
             target: &ip[..len],

@@ -101,7 +101,8 @@ impl Context {
         out: &mut Vec<Arc<Message>>,
     ) -> usize {
         let limit = retransmit_limit(self.config.retransmit_mult, self.table.with_status());
-        let (mut used, before) = (0, out.len());
+        let mut used = 0;
+        let before = out.len();
         let mut queues = [&mut self.intents, &mut self.queries, &mut self.events];
         if events_first {
             queues.reverse();

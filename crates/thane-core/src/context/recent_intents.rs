@@ -76,7 +76,9 @@ impl RecentIntents {
             if ltime <= known.ltime {
                 return Upsert::Old;
             }
-            (known.kind, known.ltime, known.recorded) = (kind, ltime, now);
+            known.kind = kind;
+            known.ltime = ltime;
+            known.recorded = now;
             return Upsert::News;
         }
         if name.is_empty() || self.entries.len() >= RECENT_INTENTS_MAX {

@@ -91,7 +91,8 @@ impl Context {
     }
 
     pub(crate) fn search_progress(&self) -> Progress {
-        let (Search { seeds, rejoin, .. }, fleet) = (&self.search, &self.fleet);
+        let Search { seeds, rejoin, .. } = &self.search;
+        let fleet = &self.fleet;
         let placing = if fleet.has_looked_up_cell && !fleet.is_joining() {
             Placing::FindingFleet
         } else {

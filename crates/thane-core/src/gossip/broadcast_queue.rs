@@ -179,7 +179,8 @@ impl BroadcastQueue {
         self.leave_order(slot.0);
         let Some(entry) = self.entries[slot.0 as usize].as_mut() else { return };
         entry.length += escort_bytes(&escort);
-        let (number, rank) = (entry.number, entry.rank());
+        let number = entry.number;
+        let rank = entry.rank();
         self.escorts.insert(number, escort);
         self.enter_order(slot.0, number, rank);
     }
@@ -228,7 +229,8 @@ impl BroadcastQueue {
     }
 
     fn leave_order(&mut self, slot: u32) {
-        let (rank, number) = (self.entry(slot).rank(), self.entry(slot).number);
+        let rank = self.entry(slot).rank();
+        let number = self.entry(slot).number;
         if let Some(list) = self.order.get_mut(&rank) {
             let at = list.partition_point(|other| number_in(&self.entries, *other) < number);
             debug_assert_eq!(list.get(at), Some(&slot), "every entry is in the ordering");
@@ -264,7 +266,9 @@ impl BroadcastQueue {
         }
         if self.is_empty() && self.entries.len() > SLOTS_RETAINED {
             // Release the memory used by a burst of updates.
-            (self.entries, self.free, self.order) = (Vec::new(), Vec::new(), BTreeMap::new());
+            self.entries = Vec::new();
+            self.free = Vec::new();
+            self.order = BTreeMap::new();
             self.by_name.clear();
         }
     }
@@ -336,7 +340,8 @@ impl BroadcastQueue {
             if entry.transmits >= transmit_limit {
                 self.drop_entry(slot);
             } else {
-                let (number, rank) = (entry.number, entry.rank());
+                let number = entry.number;
+                let rank = entry.rank();
                 self.enter_order(slot, number, rank);
             }
         }
@@ -358,7 +363,8 @@ impl BroadcastQueue {
             waiting.truncate(parts_max);
         }
         waiting.sort_unstable();
-        let (mut taken, mut used) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut used = 0;
         for (_, slot) in waiting {
             let entry = self.entry(slot);
             used += PART_BYTES + entry.length as usize;

@@ -65,7 +65,9 @@ mod tests {
     fn the_clock_matches_every_recorded_operation() {
         let all: serde_json::Value =
             serde_json::from_str(include_str!("../../tests/vectors/serf/small.json")).unwrap();
-        let (mut refused, mut same, mut listed) = (0, 0, 0);
+        let mut refused = 0;
+        let mut same = 0;
+        let mut listed = 0;
         for trace in all["lamport"].as_array().unwrap() {
             let mut clock = LamportClock(0);
             for step in trace.as_array().unwrap() {

@@ -122,7 +122,8 @@ impl LayerContext<'_> {
 
     /// Returns a test for whether an entry is another live member that runs this layer.
     fn is_listener(&self) -> impl Fn(MemberId, &Entry) -> bool + use<> {
-        let (own, number) = (self.cx.own, self.number);
+        let own = self.cx.own;
+        let number = self.number;
         move |id, entry| id != own && entry.is_live() && has_layer(entry, number)
     }
 
@@ -132,7 +133,8 @@ impl LayerContext<'_> {
     }
 
     fn fits(&self, message: &[u8]) -> Result<(), Refused> {
-        let (size, room) = (message.len(), self.room());
+        let size = message.len();
+        let room = self.room();
         if size > room { Err(Refused::TooLong { size, room }) } else { Ok(()) }
     }
 

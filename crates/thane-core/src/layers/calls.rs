@@ -408,9 +408,13 @@ mod tests {
     #[test]
     fn the_bytes_stay_as_they_are() {
         let draw = |drawn: &mut Drawn| {
-            let (member, body, line, service) =
-                (drawn.text(), drawn.bytes(), drawn.number() as u8, drawn.number() as u8);
-            let (stream, id, status) = (drawn.number(), drawn.number(), drawn.one_of(&STATUSES));
+            let member = drawn.text();
+            let body = drawn.bytes();
+            let line = drawn.number() as u8;
+            let service = drawn.number() as u8;
+            let stream = drawn.number();
+            let id = drawn.number();
+            let status = drawn.one_of(&STATUSES);
             if drawn.flag() {
                 Command::Call { member, line, service, id, body }
             } else {
@@ -419,8 +423,12 @@ mod tests {
         };
         let commands = hash_of(draw, Command::encode, wire::decode);
         let draw = |drawn: &mut Drawn| {
-            let (by, body, service) = (drawn.text(), drawn.bytes(), drawn.number() as u8);
-            let (stream, id, status) = (drawn.number(), drawn.number(), drawn.one_of(&STATUSES));
+            let by = drawn.text();
+            let body = drawn.bytes();
+            let service = drawn.number() as u8;
+            let stream = drawn.number();
+            let id = drawn.number();
+            let status = drawn.one_of(&STATUSES);
             if drawn.flag() {
                 Notification::Called { stream, id, service, by, body }
             } else {

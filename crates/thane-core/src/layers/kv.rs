@@ -150,7 +150,9 @@ impl Kv {
         *contents = memory.contents;
         contents.watches = watches;
         let Replica { seen, identity, latest, .. } = &mut self.replica;
-        (*seen, *identity, *latest) = (memory.seen, memory.identity, memory.latest);
+        *seen = memory.seen;
+        *identity = memory.identity;
+        *latest = memory.latest;
         self.replica.break_off_sessions();
         self.replica.forget_news();
     }
@@ -159,7 +161,8 @@ impl Kv {
     #[doc(hidden)]
     pub fn start_from(&mut self, memory: &Memory) {
         *self.view.change() = memory.contents.clone();
-        (self.replica.seen, self.replica.latest) = (memory.seen.clone(), memory.latest);
+        self.replica.seen = memory.seen.clone();
+        self.replica.latest = memory.latest;
         self.replica.anti_entropy.complete();
         self.replica.judge.compared("", PeerState::Current);
     }

@@ -193,7 +193,8 @@ impl Entry {
         if before != self.addr() {
             self.forget_measurements();
             if let Some(rare) = &mut self.rare {
-                (rare.silent_at, rare.joined_from) = (None, None);
+                rare.silent_at = None;
+                rare.joined_from = None;
             }
         }
     }
@@ -320,7 +321,9 @@ impl Entry {
 
     fn forget_measurements(&mut self) {
         if let Some(rare) = &mut self.rare {
-            (rare.measured, rare.answered, rare.way_works) = (None, None, false);
+            rare.measured = None;
+            rare.answered = None;
+            rare.way_works = false;
         }
     }
 

@@ -134,7 +134,8 @@ impl Identity {
 
 /// Hashes an announcement. Both forms of an IPv4 address give the same hash.
 fn digest_of(heard: &Announced<'_>) -> u64 {
-    let (ip, versions) = (heard.ip.to_canonical(), VersionBytes::new(heard.versions, heard.abilities));
+    let ip = heard.ip.to_canonical();
+    let versions = VersionBytes::new(heard.versions, heard.abilities);
     let (addr, addr_len) = ip_bytes(ip);
     let parts: [&[u8]; 5] =
         [heard.name.as_bytes(), &addr[..addr_len], &heard.port.to_le_bytes(), heard.meta, &versions];

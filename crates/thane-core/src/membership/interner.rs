@@ -34,7 +34,9 @@ struct Shared {
 impl Interner {
     /// Creates an empty interner. `seed` keys its hash, so that peers cannot choose names that collide.
     pub fn new(seed: Seed) -> Self {
-        let (by_name, identities, messages) = (NameIndex::new(seed), Vec::new(), Vec::new());
+        let by_name = NameIndex::new(seed);
+        let identities = Vec::new();
+        let messages = Vec::new();
         Self(Arc::new(Mutex::new(Shared { by_name, identities, messages, states: SharedStates::default() })))
     }
 

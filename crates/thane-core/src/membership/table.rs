@@ -233,7 +233,8 @@ impl Table {
         assert_ne!(state, State::Forgotten);
         let entry = &mut self[id];
         assert_ne!(entry.state, State::Forgotten, "{} is not in the ring", entry.name);
-        let (was_live, was_suspect) = (entry.is_live(), entry.state == State::Suspect);
+        let was_live = entry.is_live();
+        let was_suspect = entry.state == State::Suspect;
         entry.set_state(state, now);
         let is_live = entry.is_live();
         self.live = self.live + usize::from(is_live) - usize::from(was_live);

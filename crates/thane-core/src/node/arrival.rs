@@ -75,7 +75,8 @@ impl Node {
 
     /// Records that this node had a different address until now.
     pub(super) fn moved_from(&mut self, former: SocketAddr) {
-        (self.arrival.former_addr, self.arrival.is_unlisted) = (Some(former), true);
+        self.arrival.former_addr = Some(former);
+        self.arrival.is_unlisted = true;
         // A cell's members find each other through the directory, so a peer that this node does not know is expected.
         if self.cx.config.cell.is_none() {
             self.detector.taken_for_another = Some(self.cx.now);

@@ -71,7 +71,8 @@ impl Node {
     pub(super) fn objection_to(&self, remote: &PushPull) -> Option<Veto> {
         let own = self.cx.config.cell.as_ref()?;
         let (name, theirs) = self.others_in(remote).find_map(|it| Some((it.name, own.other_in(it.meta)?)))?;
-        let (own_name, ours) = (&self.cx.config.name, own.id());
+        let own_name = &self.cx.config.name;
+        let ours = own.id();
         Some(Veto::new(format!("{name} is in {theirs} and {own_name} is in {ours}; cells never merge")))
     }
 
@@ -120,7 +121,8 @@ impl Node {
 
     /// Encodes a state exchange that contains only this member.
     fn own_record(&self, incarnation: u32, state: State) -> Vec<u8> {
-        let (mut record, mut message) = (Vec::new(), Vec::new());
+        let mut record = Vec::new();
+        let mut message = Vec::new();
         let own = &self.cx.table[self.cx.own];
         encode_record(own.identity(), self.cx.proof_of(&own.name), incarnation, state, &mut record);
         PushPull::encode(false, 1, &record, &[], &mut message);
@@ -243,7 +245,8 @@ impl Node {
         self.cx.fleet.last_stranger = Some(from);
         if messages.iter().flatten().any(|message| matches!(message, Message::ShortPing(_))) {
             let entry = &self.cx.table[self.cx.own];
-            let ((addr, addr_len), mut message) = (ip_bytes(entry.ip), Vec::new());
+            let (addr, addr_len) = ip_bytes(entry.ip);
+            let mut message = Vec::new();
             // Incarnation 0 keeps any member from admitting this node, but a former cell still reads the tags.
             let alive = Alive {
                 incarnation: 0,

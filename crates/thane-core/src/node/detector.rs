@@ -93,8 +93,11 @@ impl FailureDetector {
     /// Returns the sizes of the tables that peers can fill: relayed pings, checks, watched members, trials, pings to
     /// alternate addresses, members with an unreliable address, and reminded members.
     pub(in crate::node) fn held(&self) -> [usize; 7] {
-        let ((watched, trials), (elsewhere, doubted)) = (self.steadiness.held(), self.ways.held());
-        let (relayed, looks, reminded) = (self.relayed_pings.len(), self.looks.len(), self.reminded.len());
+        let (watched, trials) = self.steadiness.held();
+        let (elsewhere, doubted) = self.ways.held();
+        let relayed = self.relayed_pings.len();
+        let looks = self.looks.len();
+        let reminded = self.reminded.len();
         [relayed, looks, watched, trials, elsewhere, doubted, reminded]
     }
 

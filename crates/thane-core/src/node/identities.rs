@@ -71,7 +71,8 @@ impl Gatekeeper {
 impl Node {
     /// Turns identities on.
     pub(crate) fn start_identities(&mut self, identity: Identity, mode: Mode) -> Result<(), Error> {
-        let (name, own) = (identity.credential().name(), &self.cx.config.name);
+        let name = identity.credential().name();
+        let own = &self.cx.config.name;
         if name != own {
             return Err(Error::invalid(format!(
                 "the identity belongs to {name:?}, but this member is {own:?}"

@@ -207,7 +207,9 @@ impl Node {
         let is_complete = layer != 0;
         let talk = stream.talk.get_or_insert(Conversation { layer, turns: 0, is_complete });
         talk.turns += 1;
-        let (is_theirs, turns, peer) = (talk.layer == layer, talk.turns, stream.peer);
+        let is_theirs = talk.layer == layer;
+        let turns = talk.turns;
+        let peer = stream.peer;
         let is_inbound = stream.purpose == Purpose::Inbound;
         if !is_theirs || begins && !is_inbound {
             return self.talk_failed(id, ExchangeError::Unexpected);
@@ -306,7 +308,8 @@ impl Node {
     /// (see `shared_state`).
     fn take_in(&mut self, id: StreamId, bytes: &[u8]) -> Result<Option<StreamMessage>, StreamError> {
         let Some(stream) = self.cx.streams.get_mut(&id) else { return Ok(None) };
-        let (followed, is_first) = (stream.followed.take(), stream.bytes_received == 0);
+        let followed = stream.followed.take();
+        let is_first = stream.bytes_received == 0;
         stream.bytes_received += bytes.len();
         let role = if stream.purpose == Purpose::Inbound { Role::Acceptor } else { Role::Dialer };
         // An inspection needs the records that both sides have, too.
@@ -719,7 +722,8 @@ fn is_about_keys(error: &ExchangeError) -> bool {
 }
 
 fn framed_turn(turn: &Turn) -> Vec<u8> {
-    let (mut message, mut framed) = (Vec::new(), Vec::new());
+    let mut message = Vec::new();
+    let mut framed = Vec::new();
     turn.encode(&mut message);
     stream::encode_talk(0, &message, &mut framed);
     framed

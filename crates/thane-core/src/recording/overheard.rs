@@ -105,7 +105,8 @@ impl Overheard {
     }
 
     fn event(&mut self, event: &UserEvent<'_>, news: &mut Vec<Happening>) {
-        let (ltime, name): (u64, Arc<str>) = (event.ltime, event.name.into());
+        let ltime: u64 = event.ltime;
+        let name: Arc<str> = event.name.into();
         if self.events.insert((ltime, name.clone())) {
             let payload_bytes = event.payload.map_or(0, <[u8]>::len);
             news.push(Happening::UserEvent { name, ltime, payload_bytes });

@@ -29,7 +29,8 @@ fn key(byte: u8) -> Key {
 
 /// One of each kind, with values that are not the defaults.
 fn inputs() -> Vec<Input> {
-    let (there, stream) = (addr("10.0.0.2:7946"), StreamId(300));
+    let there = addr("10.0.0.2:7946");
+    let stream = StreamId(300);
     let peer = |name: &str| Peer { name: name.into(), addr: there };
     let params = QueryParams {
         filter_nodes: vec!["a".into(), "b".into()],
@@ -153,7 +154,8 @@ fn read(file: &[u8]) -> Result<(Vec<Entry>, usize), RecordingError> {
 fn recorded_inputs_round_trip() {
     let file = recorded();
     let recording = Recording::open(&file).unwrap();
-    let (found, expected) = (recording.header(), header());
+    let found = recording.header();
+    let expected = header();
     assert_eq!(format!("{:?}", found.config), format!("{:?}", expected.config));
     // Debug output hides keys, so compare them separately.
     assert_eq!(found.config.keyring, expected.config.keyring);
@@ -183,7 +185,9 @@ fn a_node_with_an_identity_replays() {
     let mut header = header();
     header.config.abilities = header.config.abilities | crate::Capabilities::layer(operator::NUMBER);
     let [own, peer] = [("a", 3), ("b", 4)].map(|(name, seed)| token("*").admit(name, [seed; 32]).unwrap());
-    let (from, key, stream) = (addr("10.0.0.2:7946"), peer.credential().key(), StreamId(0));
+    let from = addr("10.0.0.2:7946");
+    let key = peer.credential().key();
+    let stream = StreamId(0);
     let hello = crate::context::identities::Identities::new(peer, true, false)
         .unwrap()
         .hello(from, "", true)
@@ -383,7 +387,8 @@ fn passages(file: &[u8]) -> Vec<Passage> {
 fn a_story_matches_a_replay() {
     let file = recorded();
     let mut replay = Replay::new(&file).unwrap();
-    let (mut happened, mut expected) = (Vec::new(), Vec::new());
+    let mut happened = Vec::new();
+    let mut expected = Vec::new();
     for passage in passages(&file) {
         let step = replay.step().unwrap().unwrap();
         assert_eq!((passage.at, passage.input), (step.at, step.input));
@@ -394,7 +399,9 @@ fn a_story_matches_a_replay() {
     for happening in &mut expected {
         if let Happening::Member { change, .. } = happening {
             let member = &mut change.member;
-            (member.meta, member.status_ltime, member.versions) = (Bytes::new(), 0, Versions::default());
+            member.meta = Bytes::new();
+            member.status_ltime = 0;
+            member.versions = Versions::default();
         }
     }
     assert_eq!(happened, expected);
@@ -416,7 +423,8 @@ fn additions_from_newer_versions_are_skipped() {
 fn every_cause_is_read_as_it_was_written() {
     let via = Path::Packet(addr("10.0.0.2:7946"));
     let names = || vec!["b".into(), "c".into()];
-    let (after, at) = (Duration::from_millis(1500), Time::ZERO + Duration::from_secs(9));
+    let after = Duration::from_millis(1500);
+    let at = Time::ZERO + Duration::from_secs(9);
     let relay = Relay { name: "b".into(), asked_to_nack: true, nacked: false };
     let failure = ProbeFailure { sent: at, relays: vec![relay], nacks: 1, tcp: TcpProbe::Refused, health: 2 };
     let causes = [

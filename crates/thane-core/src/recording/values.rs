@@ -179,7 +179,8 @@ impl Value for Duration {
     }
 
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        let (seconds, nanoseconds) = (u64::get(from)?, u32::get(from)?);
+        let seconds = u64::get(from)?;
+        let nanoseconds = u32::get(from)?;
         if nanoseconds >= 1_000_000_000 {
             return malformed("a duration's nanoseconds exceed one second");
         }

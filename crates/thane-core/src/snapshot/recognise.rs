@@ -30,7 +30,8 @@ const GARBAGE_BYTES_MAX: usize = 16;
 /// assert!(!is_snapshot(b"[\"MDEyMzQ1Njc4OWFiY2RlZg==\"]") && !is_snapshot(b"words\nleave\nand more\n"));
 /// ```
 pub fn is_snapshot(file: &[u8]) -> bool {
-    let (mut ours, mut others) = (0_usize, 0_usize);
+    let mut ours = 0_usize;
+    let mut others = 0_usize;
     for line in lines(file).map(<[u8]>::trim_ascii) {
         if line.iter().all(|byte| *byte == 0) {
             continue;

@@ -174,7 +174,8 @@ fn hash(bytes: &[u8]) -> Hash {
 }
 
 fn split(entry: &Entry) -> (Hash, u64) {
-    let (mut hash, mut serial) = (Hash::default(), [0; 8]);
+    let mut hash = Hash::default();
+    let mut serial = [0; 8];
     hash.copy_from_slice(&entry[..size_of::<Hash>()]);
     serial.copy_from_slice(&entry[size_of::<Hash>()..]);
     (hash, u64::from_be_bytes(serial))

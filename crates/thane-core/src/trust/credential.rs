@@ -105,7 +105,8 @@ impl JoinToken {
     pub fn decode(bytes: &[u8]) -> Result<Self, Error> {
         const WHAT: &str = "join token";
         let StoredToken { seed, record } = decode_versioned(bytes, WHAT)?;
-        let (key, record) = (PrivateKey::from_seed(&seed)?, verified(&record, WHAT)?);
+        let key = PrivateKey::from_seed(&seed)?;
+        let record = verified(&record, WHAT)?;
         if record.id != key.public() {
             return Err(damaged(WHAT, "its key does not match its record"));
         }
@@ -176,7 +177,8 @@ impl Identity {
     pub fn decode(bytes: &[u8]) -> Result<Self, Error> {
         const WHAT: &str = "identity";
         let StoredIdentity { name, seed, signature, record } = decode_versioned(bytes, WHAT)?;
-        let (key, record) = (PrivateKey::from_seed(&seed)?, verified(&record, WHAT)?);
+        let key = PrivateKey::from_seed(&seed)?;
+        let record = verified(&record, WHAT)?;
         let admission = Admission { key: key.public(), token: record.id, signature };
         if !record.grant.covers(&name) || !admission.is_signed_for(&name) {
             return Err(damaged(WHAT, "its join token did not sign this name and key"));

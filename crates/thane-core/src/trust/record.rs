@@ -233,7 +233,8 @@ impl SigningKey {
     /// If the record would exceed a [limit](crate::operator::limits), or `kind` has characters other than `a-z`, `0-9`
     /// and `-`.
     pub fn sign(&self, kind: &str, id: &[u8], serial: u64, body: &[u8]) -> Result<Record, Error> {
-        let (id, body) = (Bytes::copy_from_slice(id), Bytes::copy_from_slice(body));
+        let id = Bytes::copy_from_slice(id);
+        let body = Bytes::copy_from_slice(body);
         let statement = Statement { kind: kind.to_owned(), id, serial, body, signer: self.public_key() };
         let mut encoded = wire::encode(&(VERSION, statement));
         let signature = self.0.sign(Label::Record, &encoded);

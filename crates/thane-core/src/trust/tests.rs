@@ -74,8 +74,8 @@ fn a_credential_needs_a_trusted_token_that_covers_its_name() {
 fn a_grant_for_non_voters_loses_a_name_once_a_voter_has_it() {
     let token = |seed, grant: &Grant| JoinToken::new(&operator(), [seed; 32], grant, 1).unwrap();
     let voter = token(4, &Grant::new("db-1", Role::Voter).unwrap());
-    let (non_voters, anyone) =
-        (token(5, &Grant::for_non_voters()), token(6, &Grant::new("*", Role::Locks).unwrap()));
+    let non_voters = token(5, &Grant::for_non_voters());
+    let anyone = token(6, &Grant::new("*", Role::Locks).unwrap());
     assert_eq!(Grant::of(non_voters.record()), Some(Grant::for_non_voters()));
     assert_eq!(non_voters.record().body()[..], *b"\xa1*\x02\xc3");
 
@@ -92,7 +92,9 @@ fn a_grant_for_non_voters_loses_a_name_once_a_voter_has_it() {
 
 #[test]
 fn revocations_name_keys_and_outlive_their_operator_key() {
-    let (stays, revoked, late) = (member("web-1", 3), member("web-2", 4), member("web-1", 5));
+    let stays = member("web-1", 3);
+    let revoked = member("web-2", 4);
+    let late = member("web-1", 5);
     let keys = [&stays, &revoked].map(|identity| identity.credential().key());
     let listed = [("web-1", &keys[0]), ("web-2", &keys[1])];
     let mut directory = directory(&[
@@ -104,7 +106,8 @@ fn revocations_name_keys_and_outlive_their_operator_key() {
         [Ok(Role::Locks), Err(Refusal::Revoked), Err(Refusal::TokenClosed), Err(Refusal::TokenClosed)];
     assert_eq!([&stays, &revoked, &late, &renamed].map(|identity| check(&mut directory, identity)), expected);
 
-    let (successor, record) = (SigningKey::from_seed(&[9; 32]).unwrap(), token("web-*").record().clone());
+    let successor = SigningKey::from_seed(&[9; 32]).unwrap();
+    let record = token("web-*").record().clone();
     let operators = BTreeSet::from([successor.public_key()]);
     directory.update(&operators, &[], [].iter());
     assert_eq!(check(&mut directory, &stays), Err(Refusal::UntrustedOperator));
@@ -148,7 +151,8 @@ fn a_proof_covers_every_field_of_an_announcement() {
 
 #[test]
 fn tokens_and_identities_keep_their_bytes() {
-    let (token, identity) = (token("web-*"), member("web-3", 3));
+    let token = token("web-*");
+    let identity = member("web-3", 3);
     let stored_token = include_bytes!("../../tests/vectors/identity/token-1.bin");
     let stored_identity = include_bytes!("../../tests/vectors/identity/identity-1.bin");
     assert_eq!((&token.encode()[..], &identity.encode()[..]), (&stored_token[..], &stored_identity[..]));

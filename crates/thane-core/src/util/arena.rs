@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn records_survive_churn_and_the_buffer_follows_their_size() {
-        let (mut arena, mut model) = (Arena::default(), BTreeMap::new());
+        let mut arena = Arena::default();
+        let mut model = BTreeMap::new();
         for step in 0..30_000_u64 {
             let drawn = mix(step);
             let record = vec![step as u8; (drawn >> 32) as usize % 300];

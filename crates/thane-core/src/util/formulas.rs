@@ -84,12 +84,14 @@ mod tests {
             assert_eq!(u64::from(got), number(&row, "multiplier"), "{row}");
         }
         for row in recorded("suspicion_timeout") {
-            let (mult, n) = (number(&row, "mult") as u32, number(&row, "n") as usize);
+            let mult = number(&row, "mult") as u32;
+            let n = number(&row, "n") as usize;
             let got = suspicion_timeout(mult, n, ms(&row, "interval_ms"));
             assert_eq!(got, Duration::from_nanos(number(&row, "timeout_ns")), "{row}");
         }
         for row in recorded("remaining_suspicion") {
-            let (n, k) = (number(&row, "n") as u32, number(&row, "k") as u32);
+            let n = number(&row, "n") as u32;
+            let k = number(&row, "k") as u32;
             let total = suspicion_total(n, k, ms(&row, "min_ms"), ms(&row, "max_ms"));
             let remaining = total.as_millis() as i64 - number(&row, "elapsed_ms") as i64;
             assert_eq!(remaining, row["remaining_ms"].as_i64().unwrap(), "{row}");

@@ -107,7 +107,8 @@ impl Wire for IntervalSet {
     fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Self, DecodeError> {
         let count = r.array(field)?.unwrap_or_default();
         if count > 2 * GAPS_MAX + 2 {
-            let (found, limit) = (count as u64, 2 * GAPS_MAX as u64 + 2);
+            let found = count as u64;
+            let limit = 2 * GAPS_MAX as u64 + 2;
             return Err(DecodeError::TooLarge { what: "message numbers", found, limit });
         }
         let bounds: Vec<u64> = (0..count).map(|_| r.u64(field)).collect::<Result<_, DecodeError>>()?;
@@ -146,7 +147,8 @@ mod tests {
             theirs in prop::collection::vec((1_u64..60, 0_u64..9), 0..12),
         ) {
             let ranges = |pairs: &[(u64, u64)]| pairs.iter().map(|(at, count)| *at..at + count).collect::<Vec<_>>();
-            let (ours, theirs) = (ranges(&ours), ranges(&theirs));
+            let ours = ranges(&ours);
+            let theirs = ranges(&theirs);
             let set = |ranges: &[Range<u64>]| ranges.iter().cloned().flatten().collect::<BTreeSet<u64>>();
             let numbers: IntervalSet = ours.iter().cloned().collect();
             let others: IntervalSet = theirs.iter().cloned().collect();

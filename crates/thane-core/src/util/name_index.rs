@@ -135,7 +135,8 @@ impl NameIndex {
 
     /// Removes all members and frees the memory.
     pub(crate) fn clear(&mut self) {
-        (self.slots, self.len) = (Vec::new(), 0);
+        self.slots = Vec::new();
+        self.len = 0;
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -193,7 +194,8 @@ mod tests {
         let mut model: BTreeMap<&str, MemberId> = BTreeMap::new();
         for _ in 0..20_000 {
             let number = rng.below(names.len());
-            let (name, id) = (names[number].as_str(), MemberId(number as u32));
+            let name = names[number].as_str();
+            let id = MemberId(number as u32);
             assert_eq!(index.find(name, name_of), model.get(name).copied());
             // Alternate between a mostly full and a mostly empty index.
             if model.contains_key(name) {
@@ -217,7 +219,8 @@ mod tests {
             let index = NameIndex::new(Seed::from(seed));
             ["a", "b", "node-1", "node-10", "", "\0"].map(|name| index.hash(name.as_bytes()))
         };
-        let (one, other) = (hashes(1), hashes(2));
+        let one = hashes(1);
+        let other = hashes(2);
         assert_eq!(one, hashes(1));
         for at in 0..one.len() {
             assert_ne!(one[at], other[at]);

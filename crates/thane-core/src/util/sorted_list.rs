@@ -61,7 +61,8 @@ impl<T: Copy> SortedList<T> {
     /// Removes the element at the position, which must exist.
     pub(crate) fn remove(&mut self, is_before: impl Fn(T) -> bool) -> T {
         let (index, at) = self.position(is_before).expect("invariant: the element exists");
-        let (element, Range { start, end }) = (self.slots[at], self.chunks[index].clone());
+        let element = self.slots[at];
+        let Range { start, end } = self.chunks[index].clone();
         self.len -= 1;
         if end - start == 1 {
             self.release(index);
@@ -87,7 +88,8 @@ impl<T: Copy> SortedList<T> {
     }
 
     fn split(&mut self, index: usize) {
-        let (end, start) = (self.chunks[index].end, self.slots_end());
+        let end = self.chunks[index].end;
+        let start = self.slots_end();
         self.copy(end - CHUNK_MAX / 2..end, start);
         self.chunks.insert(index + 1, start..start + CHUNK_MAX / 2);
         self.bounds.insert(index + 1, self.bounds[index]);
@@ -109,7 +111,8 @@ impl<T: Copy> SortedList<T> {
     /// Drops a chunk, and moves the contents of the last slot into the vacant one.
     fn release(&mut self, index: usize) {
         self.bounds.remove(index);
-        let (vacant, last) = (self.chunks.remove(index).start, self.slots_end());
+        let vacant = self.chunks.remove(index).start;
+        let last = self.slots_end();
         if let Some(chunk) = self.chunks.iter_mut().rfind(|chunk| chunk.start == last) {
             self.slots.copy_within(chunk.clone(), vacant);
             *chunk = vacant..vacant + chunk.len();
@@ -179,7 +182,8 @@ mod tests {
 
     #[test]
     fn the_list_agrees_with_a_set() {
-        let (mut list, mut model) = (SortedList::default(), BTreeSet::new());
+        let mut list = SortedList::default();
+        let mut model = BTreeSet::new();
         for step in 0..20_000 {
             let number = mix(step) % 5000;
             if model.insert(number) {
@@ -197,7 +201,8 @@ mod tests {
     #[test]
     fn a_tag_finds_all_its_values_even_across_chunks() {
         for tags in [3, 40, 5000] {
-            let (mut list, mut model) = (SortedList::default(), BTreeSet::new());
+            let mut list = SortedList::default();
+            let mut model = BTreeSet::new();
             assert_eq!(list.tagged(0).next(), None);
             for entry in (0..3000).map(|value| ((mix(value) % tags) as u32 * 2, value)) {
                 list.insert(entry, |other| other < entry);
@@ -213,7 +218,8 @@ mod tests {
     fn memory_follows_the_length_whatever_the_order_of_changes() {
         let orders: [fn(u64) -> u64; 3] = [|number| number, |number| !number, mix];
         for (inserted, removed) in orders.into_iter().flat_map(|first| orders.map(|second| (first, second))) {
-            let (mut list, mut numbers) = (SortedList::default(), (0..5000).collect::<Vec<_>>());
+            let mut list = SortedList::default();
+            let mut numbers = (0..5000).collect::<Vec<_>>();
             numbers.sort_by_key(|number| inserted(*number));
             for &number in &numbers {
                 list.insert(number, |other| other < number);

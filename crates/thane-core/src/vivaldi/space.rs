@@ -66,7 +66,8 @@ pub(super) fn quantised(a: &Coordinate, b: &Coordinate) -> f64 {
 
 /// Converts nanoseconds to seconds, rounding as Go's `Duration.Seconds` does.
 pub(super) fn seconds(nanos: i64) -> f64 {
-    let (whole, rest) = (nanos / NANOS_PER_SECOND, nanos % NANOS_PER_SECOND);
+    let whole = nanos / NANOS_PER_SECOND;
+    let rest = nanos % NANOS_PER_SECOND;
     whole as f64 + rest as f64 / NANOS_PER_SECOND as f64
 }
 

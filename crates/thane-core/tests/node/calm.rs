@@ -12,7 +12,8 @@ use super::support::{Bench, VERSIONS, addr_of, alive, encode_record, ms, quiet};
 fn a_node_with_nothing_to_gossip_is_not_woken_for_it() {
     let mut net = Net::new([lan(0)]);
     net.run(ms(5000));
-    let (node, end) = (&mut net.nodes[0].node, net.now + ms(10_000));
+    let node = &mut net.nodes[0].node;
+    let end = net.now + ms(10_000);
     let rounds = node.counters().gossip_rounds;
     let mut wakes = 0;
     while node.poll_timeout() <= end {

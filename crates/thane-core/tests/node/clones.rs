@@ -27,7 +27,9 @@ fn live(life: u32, entropy: impl Fn(u32) -> Option<Entropy>, sealed: &mut Sealed
         Config { keyring: Keyring::new([Key::new(&[7; 32]).unwrap()]), ..Config::lan("a", addr_of(1)) };
     let codec = codec_of(&config);
     let mut node = Node::new(config, Seed::from(7), Time::ZERO).unwrap();
-    let (mut now, mut count, mut open) = (Time::ZERO, 0, Vec::<StreamId>::new());
+    let mut now = Time::ZERO;
+    let mut count = 0;
+    let mut open = Vec::<StreamId>::new();
     for step in 0..BEFORE + AFTER {
         let told = if step < BEFORE { 0 } else { life };
         now += ms(50);

@@ -50,7 +50,8 @@ fn packets_have_the_effects_that_they_had_on_a_real_node() {
     let all: Value = serde_json::from_str(include_str!("../vectors/gossip/crafted_effects.json")).unwrap();
     let effects: BTreeMap<&str, &Value> =
         all.as_array().unwrap().iter().map(|row| (text(&row["id"]), row)).collect();
-    let (mut same, mut otherwise) = (0, 0);
+    let mut same = 0;
+    let mut otherwise = 0;
     for row in rows(PACKETS) {
         let id = text(&row["id"]);
         let Some(effect) = effects.get(id) else { continue };

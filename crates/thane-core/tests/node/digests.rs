@@ -35,7 +35,9 @@ fn equal_states_are_confirmed_in_a_few_bytes() {
         let before = exchanges(&net);
         net.run(ms(60_000));
         let after = exchanges(&net);
-        let (made, same, bytes) = (after.0 - before.0, after.1 - before.1, after.2 - before.2);
+        let made = after.0 - before.0;
+        let same = after.1 - before.1;
+        let bytes = after.2 - before.2;
         assert!(same > 200, "{same} exchanges");
         assert_eq!(made, 2 * same, "each exchange counts at both ends, and none found a difference");
         assert!(bytes / same < 250, "{} bytes per exchange", bytes / same);
@@ -108,7 +110,8 @@ fn an_abandoned_exchange_does_not_affect_the_peer() {
     let mut bench = Bench::new(silent(1));
     let stream = bench.node.handle_stream_accepted(bench.now, addr_of(1)).unwrap();
     let ask = Turn { body: Body::Ask(Digest::default()), sections: Vec::new() };
-    let (mut turn, mut message) = (Vec::new(), Vec::new());
+    let mut turn = Vec::new();
+    let mut message = Vec::new();
     ask.encode(&mut turn);
     encode_talk(0, &turn, &mut message);
     bench.node.handle_stream_data(bench.now, stream, &message);

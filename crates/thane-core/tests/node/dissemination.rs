@@ -330,7 +330,8 @@ fn a_queue_is_cut_to_its_limit() {
     let mut listed = 0;
     for row in rows {
         let number = |field: &str| row[field].as_u64().unwrap() as usize;
-        let (mut members, limit) = (number("members"), number("limit"));
+        let mut members = number("members");
+        let limit = number("limit");
         if number("min_queue_depth") == 0 {
             // The exact number is irrelevant, and thousands would only slow the test down.
             members = members.min(9);
@@ -358,7 +359,8 @@ fn a_queue_is_cut_to_its_limit() {
         assert_eq!(bench.node.counters().broadcasts_pruned, 10, "{row}");
         assert_eq!(bench.noticed("queue_depth"), events >= 128, "{row}: a notice is logged from depth 128");
     }
-    let (cases, same) = (rows.len(), rows.len() - listed);
+    let cases = rows.len();
+    let same = rows.len() - listed;
     eprintln!("compat: limits of queues | cases={cases} same={same} listed={listed}");
 }
 

@@ -28,7 +28,9 @@ fn event(name: &str, ltime: u64) -> Vec<u8> {
 fn the_presets_are_memberlists() {
     type Field<T> = fn(&Config) -> T;
     let at = addr_of(1);
-    let (lan, wan, local) = (Config::lan("a", at), Config::wan("a", at), Config::local("a", at));
+    let lan = Config::lan("a", at);
+    let wan = Config::wan("a", at);
+    let local = Config::local("a", at);
     let all = [&lan, &wan, &local];
     let spans: [(&str, Field<Duration>, [u64; 3]); 7] = [
         ("tcp_timeout", |config| config.tcp_timeout, [10_000, 30_000, 1_000]),
@@ -122,7 +124,8 @@ fn dead_and_left_members_are_neither_probed_nor_used_as_relays() {
     bench.take_gossip();
     bench.clear();
     bench.run(ms(12_000));
-    let (mut probed, mut asked) = (BTreeSet::new(), BTreeSet::new());
+    let mut probed = BTreeSet::new();
+    let mut asked = BTreeSet::new();
     for (to, message) in bench.take_messages() {
         match Message::decode(&message).unwrap() {
             Message::Ping(_) => probed.insert(to),

@@ -120,7 +120,8 @@ fn with_puppet(config: Config, seed: u64) -> Bench {
 /// A cluster of `count` members, in which the members at the indexes `puppets` run the layer.
 fn cluster(count: usize, puppets: &[usize]) -> Net {
     let node = |at: usize| {
-        let (config, seed) = (lan(at), at as u64);
+        let config = lan(at);
+        let seed = at as u64;
         if puppets.contains(&at) { with_puppet(config, seed) } else { Bench::seeded(config, seed) }
     };
     let mut net = Net::of((0..count).map(node).collect()).all_join();
@@ -228,7 +229,8 @@ fn a_record_is_written_before_the_layer_continues() {
 fn no_layer_gets_more_than_its_share() {
     let mut net = cluster(2, &[0, 1]);
     let bench = &mut net.nodes[0];
-    let (now, large) = (bench.now, "x".repeat(3000));
+    let now = bench.now;
+    let large = "x".repeat(3000);
     assert!(
         refusal(bench, &format!("spread {large}"))
             .starts_with("the message has 3000 bytes, but the limit is")

@@ -86,7 +86,8 @@ fn no_event_names_the_address_that_was_left() {
         }
         let new = recreate(&mut net, 1);
         net.run(ms(10_000));
-        let (old, at) = (net.addr(1), net.addr(new));
+        let old = net.addr(1);
+        let at = net.addr(new);
         for node in [0, 2, 3, 4] {
             let joined = net.nodes[node].events.iter().filter_map(|event| match event {
                 Event::Joined(change) if *change.member.name == *"n1" => Some(change.member.addr),
@@ -180,7 +181,8 @@ fn an_old_address_of_our_own_is_no_rival() {
 /// separately, they do not.
 #[test]
 fn a_leave_message_and_a_new_address_must_arrive_together() {
-    let (old, new) = (addr_of(2), addr_of(22));
+    let old = addr_of(2);
+    let new = addr_of(22);
     let held = || {
         let mut bench = Bench::new(quiet("a", addr_of(1)));
         bench.tell(&alive("b", 5, old));
@@ -195,7 +197,8 @@ fn a_leave_message_and_a_new_address_must_arrive_together() {
 
     let mut bench = held();
     bench.take_gossip();
-    let (goodbye, back) = (dead("b", 5, "b"), alive("b", 7, new));
+    let goodbye = dead("b", 5, "b");
+    let back = alive("b", 7, new);
     let packet =
         bench.codec.seal_packet(&[&goodbye, &back, &goodbye], thane_wire::packet::Checksum::Omit, [7; 12]);
     bench.packet(addr_of(200), &packet);

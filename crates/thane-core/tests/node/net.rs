@@ -113,8 +113,10 @@ impl Net {
 
     fn deliver_from(&mut self, at: usize) -> bool {
         let bench = &mut self.nodes[at];
-        let (sent, dials) = (std::mem::take(&mut bench.sent), std::mem::take(&mut bench.dials));
-        let (written, closed) = (std::mem::take(&mut bench.written), std::mem::take(&mut bench.closed));
+        let sent = std::mem::take(&mut bench.sent);
+        let dials = std::mem::take(&mut bench.dials);
+        let written = std::mem::take(&mut bench.written);
+        let closed = std::mem::take(&mut bench.closed);
         let busy = !(sent.is_empty() && dials.is_empty() && written.is_empty() && closed.is_empty());
         let from = self.addr(at);
         for (to, packet) in sent {

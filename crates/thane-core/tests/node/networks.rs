@@ -281,7 +281,8 @@ fn a_member_that_is_silent_on_the_network_of_the_same_name_is_reached_where_it_a
         assert_eq!(bench.events, [], "no member is accused");
         assert_eq!(bench.node.member(&name).unwrap().reached_at(), net.addr(other));
         let causes: Vec<String> = bench.node.evidence(&name).iter().map(|it| it.cause.to_string()).collect();
-        let (silent, to) = (on_site(other as u8 + 1), net.addr(other));
+        let silent = on_site(other as u8 + 1);
+        let to = net.addr(other);
         let rerouted = format!("it responds at {to} but not at {silent}, so this node now uses {to}");
         assert_eq!(causes[1..], [rerouted], "the address changes only once");
     }

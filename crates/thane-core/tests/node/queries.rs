@@ -150,7 +150,8 @@ impl Play {
     }
 
     fn replies(&mut self) -> Value {
-        let (mut acks, mut responses) = (Vec::new(), Vec::new());
+        let mut acks = Vec::new();
+        let mut responses = Vec::new();
         for (query, reply) in std::mem::take(&mut self.bench.replies) {
             assert_eq!(Some(query), self.asked.map(|asked| asked.query));
             match reply {
@@ -175,7 +176,8 @@ impl Play {
         let to = |to: SocketAddr| -> Vec<String> {
             sent.iter().filter(|(receiver, _)| *receiver == to).map(|(_, message)| hex(message)).collect()
         };
-        let (to_originator, to_relay) = (to(addr(ORIGINATOR)), to(self.relay));
+        let to_originator = to(addr(ORIGINATOR));
+        let to_relay = to(self.relay);
         assert_eq!(sent.len(), to_originator.len() + to_relay.len(), "nothing goes elsewhere");
         let gossip = self.bench.take_gossip();
         // Each is gossiped several times.
@@ -257,7 +259,9 @@ fn deliberate(scenario: &str, at: usize, wanted: &mut Value) -> bool {
 #[test]
 fn every_recorded_step_goes_the_same_way() {
     let all: Value = serde_json::from_str(include_str!("../vectors/serf/queries.json")).unwrap();
-    let (mut wrong, mut steps, mut different) = (Vec::new(), 0, 0);
+    let mut wrong = Vec::new();
+    let mut steps = 0;
+    let mut different = 0;
     for scenario in all["scenarios"].as_array().unwrap() {
         let name = text(&scenario["name"]);
         let mut play = Play::new();

@@ -278,7 +278,8 @@ fn a_pending_connection_ends_with_its_check() {
 #[test]
 fn however_often_a_member_is_accused_connections_to_it_are_few() {
     let mut bench = knowing(listener(), &[VERSIONS; 30]);
-    let (mut dials, mut most) = (0, 0);
+    let mut dials = 0;
+    let mut most = 0;
     for incarnation in 1..350 {
         bench.tell_from(addr_of(3), &suspect("b", incarnation, "c"));
         bench.run(ms(26));

@@ -118,7 +118,8 @@ fn events_during_a_slow_join_are_not_history() {
     net.nodes[0].node.user_event(now, "history", b"", false).unwrap();
     net.run(ms(2_000));
     net.silent.insert(net.addr(3));
-    let (now, seeds) = (net.now, [net.addr(0), net.addr(3)]);
+    let now = net.now;
+    let seeds = [net.addr(0), net.addr(3)];
     net.nodes[2].node.join(now, &seeds, Replay::Ignore).unwrap();
     net.run(ms(1_000));
     assert_eq!(net.status(2, "n1"), Some(Status::Alive));

@@ -38,7 +38,9 @@ fn run_with(
     late: Duration,
     mut answers: impl FnMut(usize) -> bool,
 ) -> usize {
-    let (end, mut pings, mut complaints) = (bench.now + span, 0, 0);
+    let end = bench.now + span;
+    let mut pings = 0;
+    let mut complaints = 0;
     let mut waiting: Vec<(_, u32)> = Vec::new();
     while bench.now < end {
         for (to, message) in bench.take_messages() {

@@ -255,7 +255,8 @@ fn every_recorded_transition_matches() {
     }
     assert!(wrong.is_empty(), "{} rows differ:\n{}", wrong.len(), wrong.join("\n"));
     assert_eq!(different, 12, "every listed difference has its row");
-    let (cases, same) = (rows.len(), rows.len() - different);
+    let cases = rows.len();
+    let same = rows.len() - different;
     eprintln!("compat: transitions of members | cases={cases} same={same} listed={different}");
 }
 

@@ -44,7 +44,8 @@ impl DnsThread {
                 match start.await {
                     Ok(server) => {
                         let (stop, stopped) = oneshot::channel();
-                        let (addr, counts) = (server.addr(), server.request_counts());
+                        let addr = server.addr();
+                        let counts = server.request_counts();
                         drop(report.send(Ok(Self { addr, counts, _stop: stop })));
                         _ = stopped.await;
                     }

@@ -164,7 +164,8 @@ impl IdentitySettings {
             return Ok(());
         }
         let voters = node.authority().await.ok().flatten().map(|card| card.voters).unwrap_or_default();
-        let (mut shut_out, mut demoted) = (Vec::new(), Vec::new());
+        let mut shut_out = Vec::new();
+        let mut demoted = Vec::new();
         for member in identities.report().await?.members {
             let name = member.name.to_string();
             match member.standing {

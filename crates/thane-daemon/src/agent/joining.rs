@@ -74,7 +74,8 @@ async fn join_early(agent: &Agent, settings: &Settings, found: &Notify) {
         if has_company(agent).await {
             return found.notify_one();
         }
-        let (node, seeds) = (agent.node.clone(), settings.retry_join.fixed.clone());
+        let node = agent.node.clone();
+        let seeds = settings.retry_join.fixed.clone();
         attempts.spawn(async move { drop(node.join_with(seeds, replay).await) });
     }
 }

@@ -23,7 +23,8 @@ const SAVED_ORIGIN: &str = "gossip.keyring.origin";
 /// Returns the keyring file in which an agent with the `configured` key keeps its rotations. The file starts over when
 /// that key changes, so that the configuration still takes effect.
 pub(super) fn in_data_dir(directory: &Path, configured: &Key) -> io::Result<PathBuf> {
-    let (path, origin) = (directory.join(SAVED), directory.join(SAVED_ORIGIN));
+    let path = directory.join(SAVED);
+    let origin = directory.join(SAVED_ORIGIN);
     let initial = encode(&Keyring::new([configured.clone()]));
     if origin.try_exists()? && path.try_exists()? && fs::read(&origin)? == initial.as_bytes() {
         if parse(&fs::read(&path)?).is_ok_and(|ring| ring.keys().first() != Some(configured)) {

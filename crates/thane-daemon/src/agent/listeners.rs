@@ -103,7 +103,8 @@ impl HttpAddress {
     }
 
     async fn listen(&self, reach: Reach) -> anyhow::Result<HttpListener> {
-        let (address, uses_tls) = (&self.address, self.uses_tls);
+        let address = &self.address;
+        let uses_tls = self.uses_tls;
         if let Some(path) = unix_socket::path(address) {
             let (listener, file) = unix_listener::listen(path)?;
             return Ok(HttpListener { listener, uses_tls, socket_file: Some(file) });

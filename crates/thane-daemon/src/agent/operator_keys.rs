@@ -28,7 +28,8 @@ pub(super) const RESIGN_FIRST: &str = "Keep both keys in operator_public_keys, r
 /// from reaching the members that have missed them.
 pub(super) async fn objection(node: &Node, keys: &[OperatorPublicKey]) -> Option<String> {
     // Removing all keys takes effect only after a restart.
-    let (known, identities) = (node.access().filter(|_| !keys.is_empty())?.snapshot(), node.identities());
+    let known = node.access().filter(|_| !keys.is_empty())?.snapshot();
+    let identities = node.identities();
     let is_lost = |record: &&Record| {
         (withdraws(record) || identities.is_some() && is_identity_record(record))
             && known.trusts(record)
@@ -109,7 +110,8 @@ pub(super) async fn keep_token_record(node: Node, path: PathBuf) {
 /// Rewrites a file whenever a change of the operator records gives it new contents.
 async fn keep_file(node: Node, path: PathBuf, render: impl Fn(&Snapshot) -> Option<Vec<u8>>) {
     let Some(access) = node.access() else { return };
-    let (mut changes, mut written) = (access.changes(), None);
+    let mut changes = access.changes();
+    let mut written = None;
     loop {
         let current = render(&access.snapshot());
         if let Some(bytes) = current.clone().filter(|_| current != written) {

@@ -137,8 +137,10 @@ async fn run(script: &str, limit: Duration) -> Result<Vec<String>, CommandError>
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let (mut child, _listed) = children::spawn(&mut command)?;
     let mut group = Group::new(child.id());
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-    let (mut output, mut errors) = (Vec::new(), Vec::new());
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
+    let mut output = Vec::new();
+    let mut errors = Vec::new();
     let finish = async {
         let mut reading = pin!(try_join(read_output(stdout, &mut output), read_errors(stderr, &mut errors)));
         let read = tokio::select! {

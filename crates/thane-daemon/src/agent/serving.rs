@@ -251,7 +251,8 @@ impl Serving {
         agent.set_registry(registry.clone());
         servers.spawn(thane_http::answer_members(agent.node.clone(), registry.clone()));
         if settings.data_dir.is_none() {
-            let (registry, agent) = (registry.clone(), Arc::clone(agent));
+            let registry = registry.clone();
+            let agent = Arc::clone(agent);
             servers.spawn(async move {
                 registry.registered_by_program().await;
                 agent.loses_services.store(true, Ordering::Relaxed);
@@ -272,7 +273,8 @@ impl Serving {
         if let Some(metrics) = &agent.metrics {
             metrics.report_services(&registry, dns.as_ref().map(|dns| dns.counts.clone()));
         }
-        let (control, authorizer) = (Arc::new(ConsulControl::new(backend)), &agent.authorizer);
+        let control = Arc::new(ConsulControl::new(backend));
+        let authorizer = &agent.authorizer;
         let api = serves_http
             .then(|| Api::with_authorizer(agent.node.clone(), registry, control, http, authorizer.clone()));
         let mut for_cells = Vec::new();
@@ -296,7 +298,8 @@ impl Serving {
             _ = agent.http.set(format!("{scheme}://{addr}"));
         }
         servers.spawn(announce_api(agent.node.clone(), urls));
-        let (mut sockets, mut socket_files) = (Vec::new(), Vec::new());
+        let mut sockets = Vec::new();
+        let mut socket_files = Vec::new();
         for HttpListener { listener, uses_tls, socket_file } in listeners {
             sockets.push((listener, tls.clone().filter(|_| uses_tls)));
             socket_files.extend(socket_file);
@@ -344,11 +347,13 @@ fn urls(listeners: &[HttpListener], agent: &Agent) -> Vec<(&'static str, SocketA
 
 async fn start_dns(serving: &ServingSettings, agent: &Agent) -> anyhow::Result<Option<DnsThread>> {
     let Some((first, rest)) = serving.dns_addrs.split_first() else { return Ok(None) };
-    let (addr, mut others) = (listeners::resolve_dns(first).await?, Vec::new());
+    let addr = listeners::resolve_dns(first).await?;
+    let mut others = Vec::new();
     for address in rest {
         others.push(listeners::resolve_dns(address).await?);
     }
-    let (node, authorizer) = (agent.node.clone(), agent.authorizer.clone());
+    let node = agent.node.clone();
+    let authorizer = agent.authorizer.clone();
     let started = DnsThread::start(addr, others, serving.dns(agent), node, authorizer).await;
     started
         .map(Some)

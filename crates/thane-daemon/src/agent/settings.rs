@@ -438,7 +438,8 @@ fn record_limit(config: &Layer) -> Option<u64> {
 
 fn discovery(config: &Layer) -> anyhow::Result<Option<Discovery>> {
     let interface = owned(config.text("mdns.interface"));
-    let (disable_ipv4, disable_ipv6) = (config.bool("mdns.disable_ipv4"), config.bool("mdns.disable_ipv6"));
+    let disable_ipv4 = config.bool("mdns.disable_ipv4");
+    let disable_ipv6 = config.bool("mdns.disable_ipv6");
     let Some(cluster) = config.text("discover") else {
         return match interface {
             Some(_) => Err(anyhow!(

@@ -129,10 +129,12 @@ pub(super) async fn start(
     let mut watched = Watched::new(settings.data_dir.as_deref(), agent.key_space);
     watched.watch(&HandlerSpec::keys(&settings.handlers), &agent.node, &agent.hub);
     let mut delivery = JoinSet::new();
-    let (own_name, catalog) = (agent.node.name().to_owned(), agent.node.services().catalog().clone());
+    let own_name = agent.node.name().to_owned();
+    let catalog = agent.node.services().catalog().clone();
     delivery.spawn(deliver_events(events, Arc::clone(&agent.hub), own_name, catalog));
     tokio::spawn(reap_orphans());
-    let (rpc_addr, shown_rpc_addr) = (server.local_addr(), shown_rpc_addr(&settings.rpc_addr, &server));
+    let rpc_addr = server.local_addr();
+    let shown_rpc_addr = shown_rpc_addr(&settings.rpc_addr, &server);
     if let Some(directory) = settings.data_dir.as_deref().filter(|_| agent.authorizer.is_enforcing()) {
         let address = rpc_addr.map_or_else(|| settings.rpc_addr.clone(), |addr| addr.to_string());
         match issue_host_token(directory, &address).await {
@@ -236,7 +238,8 @@ pub(super) fn discover(settings: &Settings, agent: &Arc<Agent>) -> anyhow::Resul
         disable_ipv4: wanted.disable_ipv4,
         disable_ipv6: wanted.disable_ipv6,
     };
-    let (agent, replay) = (Arc::clone(agent), settings.replay_on_join);
+    let agent = Arc::clone(agent);
+    let replay = settings.replay_on_join;
     let join = move |addresses: Vec<String>| {
         let agent = Arc::clone(&agent);
         async move { agent.join_seeds(&addresses, replay).await }
@@ -385,7 +388,8 @@ async fn start_node(settings: &Settings, place: &Place, tags: Tags) -> anyhow::R
 fn describe(failure: &StartError) -> String {
     match failure {
         StartError::Listen { addr, protocol, error } => {
-            let (ip, port) = (addr.ip(), addr.port());
+            let ip = addr.ip();
+            let port = addr.port();
             let remedy = match error.kind() {
                 io::ErrorKind::AddrInUse => {
                     "is another agent running? choose another port with -bind=HOST:PORT".to_owned()

@@ -126,7 +126,8 @@ async fn read_again(flags: &Parsed) -> anyhow::Result<Settings> {
     static READING: Semaphore = Semaphore::const_new(1);
     let permit =
         READING.try_acquire().map_err(|_busy| anyhow!("the previous reload is still reading its files"))?;
-    let (flags, (sender, receiver)) = (flags.clone(), oneshot::channel());
+    let flags = flags.clone();
+    let (sender, receiver) = oneshot::channel();
     let reading = move || {
         let _permit = permit;
         // If the caller has stopped waiting, the result is dropped.
@@ -201,7 +202,8 @@ impl Supervisor<'_> {
 
     /// Joins the members given by `-join`. Returns `None` if the agent should keep running.
     async fn start_join(&mut self, signals: &mut Signals) -> Option<End> {
-        let (console, settings) = (self.console, self.settings);
+        let console = self.console;
+        let settings = self.settings;
         if settings.start_join.is_empty() {
             return None;
         }
@@ -368,7 +370,8 @@ impl Supervisor<'_> {
         let checked = new.identity.check_reload(&self.running.agent.node, self.settings).await;
         checked.inspect_err(report)?;
         self.register_services(&new).await.inspect_err(report)?;
-        let (mut warnings, mut errors) = (new.warnings.clone(), Vec::new());
+        let mut warnings = new.warnings.clone();
+        let mut errors = Vec::new();
         match LogLevel::parse(&new.log_level) {
             Ok(level) => self.log.set_level(level),
             Err(unknown) => errors.push(unknown.to_string()),
@@ -486,7 +489,8 @@ impl Supervisor<'_> {
                 if let Err(reason) = access.trust(keys).await {
                     errors.push(format!("Failed to update operator_public_keys: {reason}"));
                 }
-                let (count, snapshot) = (access.status().untrusted, access.snapshot());
+                let count = access.status().untrusted;
+                let snapshot = access.snapshot();
                 if count > 0 {
                     let examples = snapshot.untrusted().take(10).collect::<Vec<_>>().join(", ");
                     let problem = format!(

@@ -120,7 +120,8 @@ mod tests {
     #[test]
     fn modes_and_links_stay() {
         let directory = TestDirectory::new("tags-mode");
-        let (real, link) = (directory.path("real"), directory.path("link"));
+        let real = directory.path("real");
+        let link = directory.path("link");
         fs::write(&real, "{}").unwrap();
         fs::set_permissions(&real, fs::Permissions::from_mode(0o644)).unwrap();
         std::os::unix::fs::symlink(&real, &link).unwrap();

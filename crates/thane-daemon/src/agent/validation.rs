@@ -59,7 +59,8 @@ fn examine(settings: anyhow::Result<Settings>, scope: Scope) -> Findings {
         Ok(settings) => settings,
         Err(error) => return Findings { errors: vec![error.to_string()], ..Findings::default() },
     };
-    let (mut warnings, mut errors) = (settings.warnings.clone(), restart_errors(&settings));
+    let mut warnings = settings.warnings.clone();
+    let mut errors = restart_errors(&settings);
     errors.extend(message(LogLevel::parse(&settings.log_level)));
     let tls = settings.serving.read_tls();
     let expiring = tls.iter().flatten().filter_map(Exposure::of_certificate);
@@ -292,7 +293,8 @@ mod tests {
     #[test]
     fn an_unusable_tags_file_or_data_directory_is_an_error() {
         let directory = TestDirectory::new("validation-paths");
-        let (file, other) = (directory.path("a.toml"), directory.path("other"));
+        let file = directory.path("a.toml");
+        let other = directory.path("other");
         std::fs::write(&other, "text").unwrap();
         for (key, expected) in
             [("tags_file", "Failed to decode tags file"), ("data_dir", "is not a directory")]

@@ -120,7 +120,8 @@ impl AgentEvent {
             Self::Members { event, members, by } => {
                 let sees = |name: &str| principal.sees(Kind::Node, name);
                 let members: Vec<_> = members.iter().filter(|member| sees(&member.name)).cloned().collect();
-                let (event, by) = (event.clone(), by.clone().filter(|accuser| sees(accuser)));
+                let event = event.clone();
+                let by = by.clone().filter(|accuser| sees(accuser));
                 return (!members.is_empty()).then(|| Arc::new(Self::Members { event, members, by }));
             }
             Self::User(event) => principal.sees(Kind::Event, &event.name),

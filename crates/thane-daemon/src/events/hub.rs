@@ -190,8 +190,9 @@ mod tests {
 
     #[test]
     fn each_subscriber_receives_events_with_its_timing_until_it_is_gone() {
-        let (hub, quick, calm) =
-            (Hub::default(), Arc::new(Listener::default()), Arc::new(Listener::default()));
+        let hub = Hub::default();
+        let quick = Arc::new(Listener::default());
+        let calm = Arc::new(Listener::default());
         hub.subscribe(Timing::Immediate, quick.clone());
         hub.subscribe(Timing::Coalesced, calm.clone());
         hub.publish(&event(1), Timing::Immediate);
@@ -204,8 +205,9 @@ mod tests {
 
     #[test]
     fn held_events_go_to_the_former_subscriber_and_later_events_to_its_successor() {
-        let (hub, former, next) =
-            (Hub::default(), Arc::new(Listener::default()), Arc::new(Listener::default()));
+        let hub = Hub::default();
+        let former = Arc::new(Listener::default());
+        let next = Arc::new(Listener::default());
         hub.subscribe(Timing::Coalesced, former.clone());
         hub.succeed(former.clone(), next.clone());
         assert!(hub.has_successors());

@@ -49,7 +49,8 @@ pub(crate) fn split(filter: &str) -> Option<(&'static str, &str)> {
 
 /// Converts a consistent key to the form of a key in the store.
 pub(crate) fn pair_entry(pair: &Pair) -> KeyEntry {
-    let (key, value) = (pair.key.to_string(), KeyValue::Value(pair.value.to_vec()));
+    let key = pair.key.to_string();
+    let value = KeyValue::Value(pair.value.to_vec());
     KeyEntry { key, value, version: pair.modified, ..KeyEntry::default() }
 }
 

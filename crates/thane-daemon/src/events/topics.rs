@@ -73,8 +73,8 @@ impl Followed {
 
 /// Passes each message to the hub until the node stops.
 async fn follow(topic: String, node: Node, hub: Arc<Hub>) {
-    let (places, name): (Arc<Semaphore>, Arc<str>) =
-        (Arc::new(Semaphore::new(WAITING_MAX)), topic.as_str().into());
+    let places: Arc<Semaphore> = Arc::new(Semaphore::new(WAITING_MAX));
+    let name: Arc<str> = topic.as_str().into();
     let mut from = StartAt::Now;
     let mut is_logged: bool = false;
     loop {

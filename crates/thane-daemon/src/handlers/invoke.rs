@@ -526,7 +526,8 @@ mod tests {
     #[tokio::test]
     async fn a_background_job_keeps_running_without_blocking_the_lane() {
         for limit in [None, Some(Duration::from_secs(600))] {
-            let (go, done) = (Fifo::new("background-go"), Fifo::new("background-done"));
+            let go = Fifo::new("background-go");
+            let done = Fifo::new("background-done");
             // More output than the pipe can hold.
             let job = format!("read go <{}; seq 1 30000; echo $? >{}", go.0.display(), done.0.display());
             let mut command = Command::new("/bin/sh");

@@ -93,7 +93,8 @@ impl Mark {
     /// Whether a new lane for `specs` must wait for this one to finish, because their order would be observable.
     fn comes_before(&self, specs: &[HandlerSpec]) -> bool {
         let is_shared = |specs: &[HandlerSpec]| specs.iter().any(HandlerSpec::shares_lane);
-        let (old, new) = (is_shared(&self.specs), is_shared(specs));
+        let old = is_shared(&self.specs);
+        let new = is_shared(specs);
         (old && new)
             || self.specs.iter().any(|before| {
                 specs.iter().any(|after| {
@@ -257,7 +258,8 @@ impl Runner {
     fn warn_of_delay(&self, script: &str, since: Duration) {
         let waiting = self.load.waiting();
         if waiting > 0 {
-            let (seconds, remedy) = (since.as_secs(), remedy(&self.specs));
+            let seconds = since.as_secs();
+            let remedy = remedy(&self.specs);
             warn!(target: "agent", "Script '{script}' has been running for {seconds}s and {waiting} events are queued; {remedy}");
         }
     }

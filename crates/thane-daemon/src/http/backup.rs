@@ -83,7 +83,8 @@ pub(super) async fn restore_from(
     file: Body,
     options: RestoreBackup,
 ) -> Result<RestoreReport, Error> {
-    let (mut upload, mut file) = (caller.begin_upload().await?, file.into_data_stream());
+    let mut upload = caller.begin_upload().await?;
+    let mut file = file.into_data_stream();
     while let Some(data) = file.next().await {
         upload.append(&data.map_err(|error| Error::invalid(format!("the upload failed: {error}")))?)?;
     }

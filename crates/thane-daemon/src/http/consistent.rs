@@ -139,7 +139,8 @@ async fn read(
     if request.wants_stream() {
         return context.watch_pairs(caller, &request, (&key, true), key_event).await;
     }
-    let (is_raw, is_stale) = (request.flag("raw")?, request.flag("stale")?);
+    let is_raw = request.flag("raw")?;
+    let is_stale = request.flag("stale")?;
     let read = ReadConsistentKeys { prefix: key.clone(), is_whole: true, after: String::new(), is_stale };
     let found = caller.call(read).await?.pop();
     let found = found.ok_or_else(|| Error::not_found(format!("There is no key '{key}'.")))?;
@@ -164,7 +165,8 @@ async fn remove(mut caller: Caller, Path(key): Path<String>, request: Request) -
 }
 
 fn edit(request: &Request, key: String, action: EditAction) -> Result<ConsistentEdit, Error> {
-    let (action, expects) = (action.name().to_owned(), request.expected_version()?);
+    let action = action.name().to_owned();
+    let expects = request.expected_version()?;
     Ok(ConsistentEdit { key, action, expects, ..ConsistentEdit::default() })
 }
 

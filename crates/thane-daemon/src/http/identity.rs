@@ -44,7 +44,8 @@ pub(super) fn routes(api: &mut Routes) {
 }
 
 async fn list_identities(mut caller: Caller, request: Request) -> Reply {
-    let (member, token) = (request.text("member").to_owned(), request.text("token_id").to_owned());
+    let member = request.text("member").to_owned();
+    let token = request.text("token_id").to_owned();
     document(&IdentityDocument::of(&caller.call(ListIdentities { member, token }).await?))
 }
 

@@ -142,16 +142,18 @@ async fn open_session(mut caller: Caller, request: Request) -> Reply {
     if !request.body().is_empty() {
         return Err(Error::invalid("This route takes no body; use ?name=NAME&lease=15s.").into());
     }
-    let (name, lease) = (request.text("name"), lease(&request)?);
+    let name = request.text("name");
+    let lease = lease(&request)?;
     let id = caller.call(OpenSession { name: name.to_owned(), lease_ms: lease.as_millis() as u64 }).await?;
     document(&OpenedSession { id: id.to_string(), name, lease_seconds: lease.as_secs_f64() })
 }
 
 fn lease(request: &Request) -> Result<Duration, Error> {
-    let (lease, lease_max) =
-        (request.duration("lease")?.unwrap_or(LEASE_DEFAULT), Duration::from_millis(LEASE_MS_MAX));
+    let lease = request.duration("lease")?.unwrap_or(LEASE_DEFAULT);
+    let lease_max = Duration::from_millis(LEASE_MS_MAX);
     if !(LEASE_MIN..=lease_max).contains(&lease) {
-        let (given, hours) = (request.text("lease"), lease_max.as_secs() / 3600);
+        let given = request.text("lease");
+        let hours = lease_max.as_secs() / 3600;
         return Err(Error::invalid(format!(
             "Invalid lease '{given}': it must be between {LEASE_MIN:?} and {hours}h."
         )));
@@ -202,7 +204,8 @@ async fn acquire(
     if request.optional("lease").is_some() {
         return Err(Error::invalid("Specify either 'session' or 'lease', not both.").into());
     }
-    let (session, wait) = (holder(&request)?, request.duration("wait")?.unwrap_or_default());
+    let session = holder(&request)?;
+    let wait = request.duration("wait")?.unwrap_or_default();
     if wait > WAIT_MAX {
         let given = request.text("wait");
         let message = format!(
@@ -210,7 +213,8 @@ async fn acquire(
         );
         return Err(Error::invalid(message).into());
     }
-    let (value, wait_ns) = (request.payload()?, wait.as_nanos() as u64);
+    let value = request.payload()?;
+    let wait_ns = wait.as_nanos() as u64;
     match caller.call(TakeLock { name: name.clone(), session: session.to_owned(), value, wait_ns }).await? {
         LockTaken { fence: 0, .. } => Err(lock_held(&name).into()),
         LockTaken { fence, .. } => {
@@ -222,9 +226,11 @@ async fn acquire(
 
 /// Responds only once the lock is acquired, so that the status 200 means that the client holds it.
 async fn hold(context: &Context, mut caller: Caller, name: &str, request: &Request) -> Reply {
-    let (lease, wait) = (lease(request)?, request.duration("wait")?.unwrap_or_default());
+    let lease = lease(request)?;
+    let wait = request.duration("wait")?.unwrap_or_default();
     let options = LockOptions::default().lease(lease).wait(wait).value(request.payload()?);
-    let (principal, backend) = (caller.principal()?, Arc::clone(&context.backend));
+    let principal = caller.principal()?;
+    let backend = Arc::clone(&context.backend);
     let (lock, session) = caller.call(HoldLock { name, options }).await?;
     let acquired = event(&AcquiredLock { name, session: &session.to_string(), fence: lock.fence() });
     let silence = request.silence.clone().unwrap_or_default();

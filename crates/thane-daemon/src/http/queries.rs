@@ -23,7 +23,8 @@ pub(super) async fn ask(
     Path(name): Path<String>,
     request: Request,
 ) -> Reply {
-    let (nodes, tags) = (request.all("node"), request.tags()?);
+    let nodes = request.all("node");
+    let tags = request.tags()?;
     let timeout = request.duration("timeout")?.unwrap_or_default();
     let payload = request.payload()?;
     let query = rpc::Query {

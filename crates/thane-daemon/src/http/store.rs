@@ -49,7 +49,9 @@ pub(super) fn routes(api: &mut Routes) {
 fn store_routes(api: &mut Routes, store: Store) {
     api.use_store(store);
     let word = store.word();
-    let (all, key, writes) = (format!("/{word}"), format!("/{word}/{{*key}}"), format!("{word}-write"));
+    let all = format!("/{word}");
+    let key = format!("/{word}/{{*key}}");
+    let writes = format!("{word}-write");
     api.get(&all, "List or watch keys", list_keys)
         .rpc(&format!("{word}-read {word}-watch export-keys"))
         .query("prefix", string(), "Return only keys with this prefix.")
@@ -320,7 +322,8 @@ async fn watch(
 ) -> Reply {
     let begin = WatchKeys { prefix: prefix.clone(), watch: 0, wait_ns: 0 };
     let first = caller.call_on(context.store, begin).await?;
-    let (markers, age) = (Markers::new(request)?, caller.stale_age());
+    let markers = Markers::new(request)?;
+    let age = caller.stale_age();
     let changes =
         Changes { caller, store: context.store, prefix, watched, markers, first: Some(first), watch: 0 };
     Ok(with_stale_age(context.stream(changes), age))

@@ -101,7 +101,8 @@ fn the_route_reference_is_current() {
          | Route | Description | Parameters | RPC |\n| --- | --- | --- | --- |\n"
     );
     for route in declared().groups.iter().flat_map(|group| &group.routes) {
-        let (plain, stream) = (&route.accepted.plain, &route.accepted.stream);
+        let plain = &route.accepted.plain;
+        let stream = &route.accepted.stream;
         let parameters = plain.iter().chain(stream.iter().filter(|name| !plain.contains(name)));
         let row = [
             format!("{} `{}`", route.method.to_uppercase(), route.path[1..].replace('*', "")),

@@ -76,7 +76,8 @@ impl Context {
         (prefix, is_whole): (&str, bool),
         describe: Describe,
     ) -> Reply {
-        let (markers, is_stale) = (Markers::new(request)?, request.flag("stale")?);
+        let markers = Markers::new(request)?;
+        let is_stale = request.flag("stale")?;
         let watch = caller.call(OpenWatch { prefix: prefix.to_owned(), is_whole, is_stale }).await?;
         self.stream(Pairs { watch: Some(watch), markers, describe })
     }

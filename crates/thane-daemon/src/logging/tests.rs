@@ -102,7 +102,8 @@ fn a_monitor_gets_the_backlog_at_its_own_level_and_then_new_lines() {
         log.write(LogLevel::Debug, "agent", &number.to_string());
     }
     log.write(LogLevel::Warn, "agent", "bad");
-    let (all, warnings) = (Collected::with_room(usize::MAX), Collected::with_room(usize::MAX));
+    let all = Collected::with_room(usize::MAX);
+    let warnings = Collected::with_room(usize::MAX);
     log.monitor(LogLevel::Debug, Arc::clone(&all) as Arc<dyn LogSink>);
     log.monitor(LogLevel::Warn, Arc::clone(&warnings) as Arc<dyn LogSink>);
     log.write(LogLevel::Err, "agent", "worse");
@@ -115,7 +116,8 @@ fn a_monitor_gets_the_backlog_at_its_own_level_and_then_new_lines() {
 #[test]
 fn a_monitor_that_is_behind_costs_one_notice_and_no_flood() {
     let (log, _written) = log();
-    let (behind, other) = (Collected::with_room(1), Collected::with_room(usize::MAX));
+    let behind = Collected::with_room(1);
+    let other = Collected::with_room(usize::MAX);
     log.monitor(LogLevel::Trace, Arc::clone(&behind) as Arc<dyn LogSink>);
     log.monitor(LogLevel::Trace, Arc::clone(&other) as Arc<dyn LogSink>);
     log.write(LogLevel::Info, "agent", "one");

@@ -112,7 +112,9 @@ impl Collector {
             None if self.places.len() >= LOOSE_ENDS_MAX => return,
             None => {
                 let instance = instance.clone();
-                let (port_and_host, asked_where, asked_address) = (None, false, false);
+                let port_and_host = None;
+                let asked_where = false;
+                let asked_address = false;
                 self.places.push(Place { instance, port_and_host, asked_where, asked_address });
                 self.places.len() - 1
             }

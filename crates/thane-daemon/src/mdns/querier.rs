@@ -81,7 +81,8 @@ async fn round(
 }
 
 async fn receive(asker: &Asker, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
-    let (v4, v6) = (asker.v4.as_ref(), asker.v6.as_ref());
+    let v4 = asker.v4.as_ref();
+    let v6 = asker.v6.as_ref();
     // Wait for readiness before receiving, so that both sockets can share the buffer.
     let ready = async |socket: Option<&UdpSocket>| match socket {
         Some(socket) => socket.readable().await,

@@ -100,7 +100,8 @@ impl Identity {
         if header.qr() || header.opcode() != Opcode::QUERY || header.rcode() != Rcode::NOERROR {
             return Vec::new();
         }
-        let (mut to_all, mut to_sender) = (Vec::new(), Vec::new());
+        let mut to_all = Vec::new();
+        let mut to_sender = Vec::new();
         for question in &packet.questions {
             let answer = if question.is_for_sender { &mut to_sender } else { &mut to_all };
             for say in self.answer(question) {

@@ -35,7 +35,8 @@ impl Watcher {
         interfaces: Vec<Interface>,
         listeners: Vec<UdpSocket>,
     ) -> Self {
-        let (responders, interfaces) = (JoinSet::new(), watch::Sender::new(interfaces));
+        let responders = JoinSet::new();
+        let interfaces = watch::Sender::new(interfaces);
         let mut watcher = Self { pace, wanted, identity, responders, interfaces, failed: false };
         watcher.answer_on(listeners);
         watcher

@@ -59,7 +59,8 @@ pub(super) async fn serve(listener: TcpListener, metrics: Metrics) {
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
-                let (page, activity) = (page.clone(), Activity::default());
+                let page = page.clone();
+                let activity = Activity::default();
                 limiter.make_room_at_any_price();
                 let asked = activity.clone();
                 let client = clients.spawn(Box::pin(async move {

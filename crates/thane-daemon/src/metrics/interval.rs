@@ -209,7 +209,8 @@ mod tests {
         intervals.add(&Name::plain("memberlist.health.score"), Kind::Gauge, 1, 2.0, at(4));
         assert_eq!(intervals.dump(""), "", "the current interval is not shown");
         intervals.advance(at(11).now);
-        let (start, updated) = (go_time(at(0).now), go_time(at(3).now));
+        let start = go_time(at(0).now);
+        let updated = go_time(at(3).now);
         assert_eq!(
             intervals.dump("serfhost."),
             format!(

@@ -65,10 +65,12 @@ impl Reading {
     /// Returns the differences from the previous reading.
     pub(super) fn take(&mut self, numbers: &Numbers) -> Vec<Observation> {
         let first = self.readings == 0;
-        let (before, now) = (&self.last, numbers);
+        let before = &self.last;
+        let now = numbers;
         let mut observed: Vec<Observation> = Vec::new();
         for (name, count, value) in COUNTERS {
-            let (values, counts) = (value(&now.counters).saturating_sub(value(&before.counters)), *count);
+            let values = value(&now.counters).saturating_sub(value(&before.counters));
+            let counts = *count;
             let counts =
                 counts.map_or(values, |count| count(&now.counters).saturating_sub(count(&before.counters)));
             if values > 0 {
@@ -140,7 +142,8 @@ const GAUGES: &[Gauge] = &[
 
 /// Converts one of the library's measurements to Serf's name and unit.
 pub(super) fn sample(measurement: &Measurement) -> Option<(&'static str, f64)> {
-    let (value, milliseconds) = (measurement.value, measurement.value * 1_000.0);
+    let value = measurement.value;
+    let milliseconds = measurement.value * 1_000.0;
     Some(match measurement.measure {
         Measure::GossipRound => ("memberlist.gossip", milliseconds),
         Measure::Probe => ("memberlist.probeNode", milliseconds),

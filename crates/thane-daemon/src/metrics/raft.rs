@@ -117,7 +117,8 @@ impl Raft {
 }
 
 fn write_disk(text: &mut Text, status: &VoterStatus) {
-    let ((median, slowest), (used, free)) = (status.sync, status.disk);
+    let (median, slowest) = status.sync;
+    let (used, free) = status.disk;
     let seconds = |micros| Duration::from_micros(micros).as_secs_f64();
     let help = "Median duration of a synced write to the Raft log in the last minute.";
     text.gauge("thane_raft_disk_write_median_seconds", help, seconds(median));

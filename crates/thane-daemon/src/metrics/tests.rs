@@ -54,7 +54,11 @@ fn numbers() -> Numbers {
     counters.query_acks = 1;
     counters.query_responses = 1;
     let mut stats = Stats::default();
-    (stats.members, stats.live, stats.suspect, stats.failed, stats.health_score) = (4, 3, 1, 1, 1);
+    stats.members = 4;
+    stats.live = 3;
+    stats.suspect = 1;
+    stats.failed = 1;
+    stats.health_score = 1;
     stats.local_state_bytes = 500;
     Numbers {
         counters,
@@ -169,7 +173,9 @@ async fn datagrams_stay_below_their_limit() {
     let config = MetricsConfig { statsd_addr: Some(address), ..MetricsConfig::default() };
     let (metrics, _tasks) = start(config).await;
     let reading = tokio::task::spawn_blocking(move || {
-        let (mut lines, mut largest, mut datagrams) = (0, 0, 0);
+        let mut lines = 0;
+        let mut largest = 0;
+        let mut datagrams = 0;
         while lines < 1_000 {
             let text = receive(&socket);
             assert!(text.ends_with('\n'));
@@ -479,7 +485,8 @@ fn is_name(name: &str, colons: bool) -> bool {
 
 /// Returns a label's unescaped value, and the text after its closing quote.
 fn read_quoted(text: &str) -> (String, &str) {
-    let (mut value, mut letters) = (String::new(), text.char_indices());
+    let mut value = String::new();
+    let mut letters = text.char_indices();
     while let Some((at, letter)) = letters.next() {
         match letter {
             '"' => return (value, &text[at + 1..]),
@@ -499,8 +506,10 @@ fn read_quoted(text: &str) -> (String, &str) {
 /// checks that no sample is duplicated, and that histogram buckets are cumulative up to the count.
 fn check_format(body: &str) {
     assert!(body.ends_with('\n'));
-    let (mut families, mut seen) = (BTreeSet::new(), BTreeSet::new());
-    let (mut family, mut kind) = (String::new(), String::new());
+    let mut families = BTreeSet::new();
+    let mut seen = BTreeSet::new();
+    let mut family = String::new();
+    let mut kind = String::new();
     let mut histogram: Vec<Sampled> = Vec::new();
     for line in body.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
@@ -531,19 +540,22 @@ fn check_format(body: &str) {
 }
 
 fn check_histogram(family: &str, samples: &[Sampled]) {
-    let (mut last, mut bound) = (0.0, f64::NEG_INFINITY);
+    let mut last = 0.0;
+    let mut bound = f64::NEG_INFINITY;
     for (name, labels, value) in samples {
         match name.strip_prefix(family) {
             Some("_bucket") => {
                 let (le, to) = labels.last().unwrap();
                 let to: f64 = to.parse().unwrap();
                 assert!(le == "le" && to > bound && *value >= last, "{name} {labels:?}");
-                (last, bound) = (*value, to);
+                last = *value;
+                bound = to;
             }
             Some("_sum") => assert!(bound.is_infinite() && *value >= 0.0, "{name} {labels:?}"),
             Some("_count") => {
                 assert!((value - last).abs() < f64::EPSILON, "{name} {labels:?}: {value}, not {last}");
-                (last, bound) = (0.0, f64::NEG_INFINITY);
+                last = 0.0;
+                bound = f64::NEG_INFINITY;
             }
             _ => panic!("{name} in {family}"),
         }

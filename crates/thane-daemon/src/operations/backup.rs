@@ -110,7 +110,8 @@ impl Operation for OpenTopics {
     const VIEW: View = View::Topics;
 
     async fn run(self, cx: Context<'_>) -> Result<Node, Error> {
-        let (node, deadline) = (cx.node(), Instant::now() + SYNC_TIMEOUT);
+        let node = cx.node();
+        let deadline = Instant::now() + SYNC_TIMEOUT;
         while matches!(node.tell_from_authority(Request::Past(0)).await?, Reply::Past(past) if !past.is_certain)
         {
             if Instant::now() >= deadline {

@@ -32,8 +32,11 @@ impl Operation for ListCells {
         while let Some((name, pong)) = pongs.next().await {
             match (entries.get_mut(&name), pong) {
                 (Some(cell), Ok((round_trip, pong))) => {
-                    (cell.status, cell.live, cell.failed) = ("alive".to_owned(), pong.live, pong.failed);
-                    (cell.age_ms, cell.round_trip_ns) = (0, round_trip.as_nanos() as u64);
+                    cell.status = "alive".to_owned();
+                    cell.live = pong.live;
+                    cell.failed = pong.failed;
+                    cell.age_ms = 0;
+                    cell.round_trip_ns = round_trip.as_nanos() as u64;
                 }
                 (Some(cell), Err(_)) if cell.status == "alive" => "unreachable".clone_into(&mut cell.status),
                 _ => {}
@@ -41,8 +44,11 @@ impl Operation for ListCells {
         }
         let stats = cx.node().stats().await;
         let cell = entries.entry(own.clone()).or_default();
-        (cell.name, cell.status, cell.age_ms) = (own, "own".to_owned(), 0);
-        (cell.live, cell.failed) = (stats.live as u64, stats.failed as u64);
+        cell.name = own;
+        cell.status = "own".to_owned();
+        cell.age_ms = 0;
+        cell.live = stats.live as u64;
+        cell.failed = stats.failed as u64;
         Ok(entries.into_values().collect())
     }
 }
@@ -86,7 +92,8 @@ impl Operation for InCells<SendEvent<'_>> {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let (mode, SendEvent { name, payload, .. }) = (self.request.mode(), self.request);
+        let mode = self.request.mode();
+        let SendEvent { name, payload, .. } = self.request;
         Ok(cx.node().cells().user_event(resolve(cx.node(), self.cells).await?, name, payload, mode))
     }
 }

@@ -142,7 +142,8 @@ fn step(ConsistentEdit { key, action, value, session, expects }: ConsistentEdit)
     if action != "delete" && action != DELETE_TREE {
         check_size(&key, &value)?;
     }
-    let (key, value) = (key.into(), value.into());
+    let key = key.into();
+    let value = value.into();
     match action.as_str() {
         "put" => Ok(Step::Put { key, value, flags: 0, expects }),
         "delete" => Ok(Step::Delete { key, expects }),

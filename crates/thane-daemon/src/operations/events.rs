@@ -34,7 +34,8 @@ impl Operation for SendEvent<'_> {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        let (mode, Self { name, payload, coalesce }) = (self.mode(), self);
+        let mode = self.mode();
+        let Self { name, payload, coalesce } = self;
         let shown = go_quote(&String::from_utf8_lossy(&payload));
         debug!(target: "agent", "Requesting user event send: {name}. Coalesced: {coalesce}. Payload: {shown}");
         let sent = cx.node().user_event(name, payload, mode).await;

@@ -142,7 +142,8 @@ impl Caller {
             Some(export) => export,
             None => steps.begin_export(request).await?,
         };
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         while keys.len() < PAGE_KEYS_MAX
             && bytes < PAGE_BYTES
             && let Some(key) = export.keys.next().map(Key::exported)
@@ -151,7 +152,9 @@ impl Caller {
             export.next.after.clone_from(&key.entry.key);
             keys.push(key);
         }
-        let (is_last, revision, is_stale) = (export.keys.len() == 0, export.revision, export.is_stale);
+        let is_last = export.keys.len() == 0;
+        let revision = export.revision;
+        let is_stale = export.is_stale;
         *current = (!is_last).then_some(export);
         Ok(ExportPage { keys, is_last, revision, consul_space, is_stale })
     }
@@ -259,7 +262,8 @@ mod tests {
             }
         });
 
-        let (mut current, mut keys) = (None, Vec::<ExportedKey>::new());
+        let mut current = None;
+        let mut keys = Vec::<ExportedKey>::new();
         while keys.is_empty() || current.is_some() {
             let after = keys.last().map(|key| key.entry.key.clone()).unwrap_or_default();
             let request = ExportKeys { space: "store".to_owned(), after, ..ExportKeys::default() };

@@ -58,7 +58,8 @@ impl Operation for FindKeys {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<bool, Error> {
-        let (Self { space, prefix, is_whole }, node) = (self, cx.node());
+        let Self { space, prefix, is_whole } = self;
+        let node = cx.node();
         let counts = |key: &str| cx.principal.sees(Kind::Key, key) && !is_internal(key);
         if KeySpace::parse(&space)? == KeySpace::Store {
             cx.backend.require(View::Store(Store::Own), Consistency::Local).await?;

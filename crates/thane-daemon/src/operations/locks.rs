@@ -38,7 +38,8 @@ impl Operation for OpenSession {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<SessionId, Error> {
-        let (Self { name, lease_ms }, member) = (self, cx.node().name().to_owned());
+        let Self { name, lease_ms } = self;
+        let member = cx.node().name().to_owned();
         let session = Session { name, member, lease_ms, on_end: OnEnd::Delete, ..Session::default() };
         cx.node().consistent_kv().await?.open_session(session).await.map_err(|error| match error.refusal() {
             Some(Why::Invalid) => Error::invalid(format!(
@@ -201,7 +202,8 @@ impl Operation for TakeLock {
 
     async fn run(self, cx: Context<'_>) -> Result<LockTaken, Error> {
         let Self { name, session, value, wait_ns } = self;
-        let (session, key) = (session_id(&session)?, lock_key(&name));
+        let session = session_id(&session)?;
+        let key = lock_key(&name);
         check_size(&key, &value)?;
         let kv = cx.node().consistent_kv().await?;
         cx.principal.require_session(&kv, session, cx.node().name()).await??;
@@ -251,7 +253,8 @@ impl Operation for HoldLock<'_> {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let (key, kv) = (lock_key(self.name), cx.node().consistent_kv().await?);
+        let key = lock_key(self.name);
+        let kv = cx.node().consistent_kv().await?;
         check_size(&key, &self.options.value)?;
         let lock = match Box::pin(Lock::acquire_with(cx.node(), self.name, self.options)).await {
             Err(ConsistentError::TimedOut(_)) => return Err(lock_held(self.name)),
@@ -278,7 +281,8 @@ impl Operation for ReleaseLock<'_> {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        let (key, session) = (lock_key(self.name), self.session);
+        let key = lock_key(self.name);
+        let session = self.session;
         // Delete the key, as when a session ends, so that free locks take no space.
         let steps = vec![
             Step::Check { key: key.clone(), is: Check::HeldBy(session) },
@@ -315,10 +319,12 @@ impl Operation for ReadLocks<'_> {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let (kv, prefix) = (cx.node().consistent_kv().await?, lock_key(""));
+        let kv = cx.node().consistent_kv().await?;
+        let prefix = lock_key("");
         Ok(kv.read(|store| {
             let lock = |pair: &Pair| {
-                let (name, holder) = (pair.key.strip_prefix(&*prefix)?, pair.holder?);
+                let name = pair.key.strip_prefix(&*prefix)?;
+                let holder = pair.holder?;
                 Some(LockDocument::of(name, holder, &pair.value, &waiters(store, &pair.key)))
             };
             match self.name {

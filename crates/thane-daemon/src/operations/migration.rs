@@ -70,7 +70,8 @@ impl NodeContents {
     /// Returns the registrations that turn `present` into `self`. The node's own checks come first, and each service
     /// comes with its checks, so that no instance ever looks healthier than it is.
     fn registrations(&self, present: &Self) -> Vec<Registration> {
-        let (wanted, found) = (self.checks_by_service(), present.checks_by_service());
+        let wanted = self.checks_by_service();
+        let found = present.checks_by_service();
         let parents = [None].into_iter().chain(self.services.iter().map(Some));
         let registration = |service: Option<&Service>| {
             let id = service.map_or("", |service| &service.id);
@@ -138,7 +139,8 @@ impl Operation for ReadMigrated {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let (node, after) = (cx.node(), self.after.as_str());
+        let node = cx.node();
+        let after = self.after.as_str();
         if matches!(node.system().freshness(), Freshness::Stale { .. }) {
             return Err(Error::unavailable(
                 "this agent is cut off from other members, and may be missing changes",
@@ -221,7 +223,8 @@ impl Operation for WriteMigrated {
 }
 
 async fn write_node(node: &Node, MigratedEntry { name, value }: MigratedEntry) -> Result<(), Error> {
-    let (services, external) = (node.services(), node.services().external());
+    let services = node.services();
+    let external = node.services().external();
     let (present, is_member) = {
         let index = services.catalog().read_loaded()?;
         (NodeContents::in_catalog(&index, &name), index.nodes_named(&name).any(|node| node.is_member()))

@@ -75,7 +75,8 @@ impl Operation for ReadOperatorCoverage {
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Acl, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<OperatorCoverage, Error> {
-        let (node, cells) = (cx.node(), cx.node().cells());
+        let node = cx.node();
+        let cells = cx.node().cells();
         let now_ms = Box::pin(cluster_clock_ms(node)).await;
         let uptime = node.now().since_start();
         let mut gaps = match access(node)?.freshness() {
@@ -107,7 +108,8 @@ impl Operation for SubmitOperatorRecords {
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         let is_identity =
             |encoded: &&Vec<u8>| Record::decode(encoded).is_ok_and(|record| is_identity_record(&record));
-        let (acl, operator) = (Need::write(Kind::Acl, ""), Need::write(Kind::Operator, ""));
+        let acl = Need::write(Kind::Acl, "");
+        let operator = Need::write(Kind::Operator, "");
         match self.records.iter().filter(is_identity).count() {
             0 => vec![acl],
             count if count == self.records.len() => vec![operator],

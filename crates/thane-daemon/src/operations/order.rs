@@ -54,7 +54,8 @@ pub(super) async fn voters(node: &Node) -> Result<Vec<OrderVoter>, Error> {
     let card = card(node).await?;
     let mut groups = JoinSet::new();
     for group in 0..card.groups {
-        let (node, card) = (node.clone(), card.clone());
+        let node = node.clone();
+        let card = card.clone();
         groups.spawn(async move { (group, status_of(&node, &card, group).await) });
     }
     let groups: BTreeMap<_, _> = groups.join_all().await.into_iter().collect();

@@ -123,7 +123,8 @@ impl StoreOperation for ReadKeys {
             Ok(count @ 1..ENTRIES_MAX) => count,
             _ => ENTRIES_MAX,
         };
-        let (mut after, mut visible) = (self.after, Vec::new());
+        let mut after = self.after;
+        let mut visible = Vec::new();
         // An empty page ends a listing, so keys that the caller may not read must not count toward the page size.
         loop {
             let page = kv.list_after(&self.prefix, Some(&*after).filter(|after| !after.is_empty()), count);
@@ -266,7 +267,8 @@ impl<T: Send, F: FnOnce(&Kv) -> T + Send> StoreOperation for InspectStore<F> {
 /// Returns the store's statistics by name, for clients and for `doctor`.
 pub(super) fn numbers(status: &Status) -> StoreNumbers {
     let Status { keys, bytes, conflicts, writers, watches, spreading, to_come, differs, .. } = *status;
-    let (complete, kept) = (status.is_complete.into(), status.is_kept.into());
+    let complete = status.is_complete.into();
+    let kept = status.is_kept.into();
     StoreNumbers { keys, bytes, conflicts, writers, watches, spreading, to_come, differs, complete, kept }
 }
 

@@ -86,10 +86,12 @@ impl Watches {
         })?;
         if !watch.principal.has_same_rules(principal) {
             // The caller's rules have changed which keys it can see, so the client has to start over.
-            (watch.updates, watch.principal) = (open(&watch.prefix)?, principal.clone());
+            watch.updates = open(&watch.prefix)?;
+            watch.principal = principal.clone();
             return Ok(KeyUpdates { watch: number, updates: vec![KeyUpdate::Again] });
         }
-        let (mut updates, mut bytes) = (Vec::new(), 0);
+        let mut updates = Vec::new();
+        let mut bytes = 0;
         let deadline = Instant::now() + Duration::from_nanos(wait_ns).min(WAIT_MAX);
         while updates.len() < UPDATES_MAX && bytes < RESPONSE_BYTES {
             // Updates that are already queued are returned immediately.

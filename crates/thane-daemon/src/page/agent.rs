@@ -111,7 +111,8 @@ impl Source for AgentSource {
             let members = node.members().await;
             let compared = node.last_comparison().await.and_then(|last| {
                 let with = members.iter().find(|member| member.reached_at() == last.with)?;
-                let (with, at) = (with.name.to_string(), millis(clock.unix_ns(last.at)));
+                let with = with.name.to_string();
+                let at = millis(clock.unix_ns(last.at));
                 Some(Compared { with, at, same: last.differing == 0 })
             });
             Summary {

@@ -295,7 +295,8 @@ mod tests {
     use super::*;
 
     fn add(log: &ChangeLog, at: u64, kind: Kind, name: &str) {
-        let (members, by) = (vec![name.into()], BTreeSet::from(["a".into()]));
+        let members = vec![name.into()];
+        let by = BTreeSet::from(["a".into()]);
         log.add(at, kind, What::Members(Batch { members, why: "silent", by, present: Vec::new() }));
     }
 

@@ -145,7 +145,8 @@ mod tests {
 
     #[test]
     fn a_key_that_a_consul_client_holds_is_listed_as_a_lock_without_its_value() {
-        let (mut store, id) = (ConsistentStore::default(), SessionId::from_bytes([7; 16]));
+        let mut store = ConsistentStore::default();
+        let id = SessionId::from_bytes([7; 16]);
         let session = Session { name: "patroni".into(), member: "pg1".into(), ..Session::default() };
         store.apply(1, 10, &Command::Open { id, session });
         let steps = vec![

@@ -203,7 +203,8 @@ mod tests {
     #[test]
     fn a_known_member_is_shown_as_returning() {
         let log = ChangeLog::new(0);
-        let (start, mut follower) = (log.end(), Follower::default());
+        let start = log.end();
+        let mut follower = Follower::default();
         let clock = Clock::at(Time::ZERO, 7_000_000);
         let via = Path::Local;
         let of = |status: Status, cause: Cause| Change {

@@ -128,7 +128,8 @@ impl Played {
     /// Creates a page for a member, and its player. `now` is the start, as Unix time in milliseconds.
     pub fn page(about: About, now: u64) -> (Page, Player) {
         let (sender, questions) = mpsc::channel();
-        let (log, places) = (Arc::new(ChangeLog::new(now)), Arc::default());
+        let log = Arc::new(ChangeLog::new(now));
+        let places = Arc::default();
         let played = Self { log: Arc::clone(&log), places: Arc::clone(&places), questions: sender };
         let page = Page::new(Arc::new(played), Arc::clone(&places));
         (page, Player { about, log, places, questions, follower: Follower::default() })
@@ -222,7 +223,8 @@ impl Player {
 
     /// Adds an event to the history.
     pub fn note(&self, name: &str, payload: &str, clock: Clock) {
-        let (name, payload) = (name.to_owned(), payload.to_owned());
+        let name = name.to_owned();
+        let payload = payload.to_owned();
         self.log.add(millis(clock.unix_now_ns), Kind::Event, What::Event { name, payload });
     }
 

@@ -72,12 +72,15 @@ impl FanOut {
 
     /// Waits briefly for the next response, and returns all that have arrived.
     pub(super) async fn poll(&mut self) -> CellAnswers {
-        let (mut answers, mut bytes, mut wait) = (Vec::new(), 0, POLL_MAX);
+        let mut answers = Vec::new();
+        let mut bytes = 0;
+        let mut wait = POLL_MAX;
         while bytes < POLL_BYTES
             && let Ok(answer) = timeout(wait, self.next()).await
         {
             let Some(answer) = answer else { return CellAnswers { answers, is_done: true } };
-            (bytes, wait) = (bytes + answer.response.len(), Duration::ZERO);
+            bytes = bytes + answer.response.len();
+            wait = Duration::ZERO;
             answers.push(answer);
         }
         CellAnswers { answers, is_done: false }

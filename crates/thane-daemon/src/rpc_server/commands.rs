@@ -376,7 +376,8 @@ impl Session {
         let hub = self.call(OpenEvents).await?;
         self.watch(seq, principal.clone());
         self.respond(seq, None);
-        let (outbox, pending) = (Arc::clone(&self.outbox), Arc::clone(&self.pending));
+        let outbox = Arc::clone(&self.outbox);
+        let pending = Arc::clone(&self.pending);
         let stream = Arc::new(EventStream::new(filters, principal, seq, self.next_source(), outbox, pending));
         self.streams.insert(seq, Arc::clone(&stream));
         self.hub.insert(hub).subscribe(timing, stream);

@@ -353,7 +353,8 @@ mod tests {
 
     #[test]
     fn a_client_that_never_reads_costs_its_queue_and_a_notice_a_minute() {
-        let (outbox, start) = (outbox(), Instant::now());
+        let outbox = outbox();
+        let start = Instant::now();
         for _record in 0..RECORDS_MAX {
             assert_eq!(outbox.record(Source(1), vec![0; 100]), Pushed::Queued);
         }

@@ -75,7 +75,8 @@ impl Pipeline {
         let Started { outcome, is_queued } =
             started.unwrap_or_else(|error| Started::deferred(std::future::ready(Err(error))));
         let response = Box::pin(async move {
-            let (answer, mut response) = (outcome.await?, Vec::with_capacity(RESPONSE_BYTES));
+            let answer = outcome.await?;
+            let mut response = Vec::with_capacity(RESPONSE_BYTES);
             ResponseHeader { seq, error: String::new() }.encode(&mut response);
             C::encode_answer(&answer, &mut response);
             Ok(response)

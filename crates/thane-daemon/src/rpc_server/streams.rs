@@ -105,7 +105,9 @@ mod tests {
 
     fn records(outbox: &Outbox) -> Vec<(u64, Record)> {
         outbox.end();
-        let (mut decoder, mut batch, mut records) = (ResponseDecoder::new(), Batch::default(), Vec::new());
+        let mut decoder = ResponseDecoder::new();
+        let mut batch = Batch::default();
+        let mut records = Vec::new();
         while outbox.next(&mut batch) == Supply::Batch {
             decoder.push(batch.bytes());
             while let Some(incoming) = decoder.next_incoming().unwrap() {
@@ -118,7 +120,8 @@ mod tests {
 
     #[test]
     fn each_stream_that_wants_an_event_gets_it_once() {
-        let (hub, outbox) = (Hub::default(), Arc::new(Outbox::new("127.0.0.1:1".parse().unwrap())));
+        let hub = Hub::default();
+        let outbox = Arc::new(Outbox::new("127.0.0.1:1".parse().unwrap()));
         let filters = [(5, "user,user:deploy"), (6, "user:other"), (7, "*"), (8, "member-join")];
         let streams = filters.map(|(seq, filters)| stream(seq, filters, &outbox));
         for stream in &streams {

@@ -45,7 +45,8 @@ pub fn answer_cells_with(
     let responder = Arc::new(responder.with_prepared_queries(Some(node)));
     let cells = node.cells();
     Ok(node.cells().serve(service::DNS, move |request| {
-        let (responder, cells) = (Arc::clone(&responder), cells.clone());
+        let responder = Arc::clone(&responder);
+        let cells = cells.clone();
         async move {
             let (transport, question) = request.split_first().ok_or("the question is empty")?;
             let transport = if *transport == 0 { Transport::Udp } else { Transport::Tcp };

@@ -53,8 +53,9 @@ impl PacketSocket {
 
     pub(super) async fn send(&self, packet: &[u8], Route { client, local }: Route) -> io::Result<()> {
         if let Some(local) = local {
-            let (to, control, buffers) =
-                (SockAddr::from(client), source_message(local), [IoSlice::new(packet)]);
+            let to = SockAddr::from(client);
+            let control = source_message(local);
+            let buffers = [IoSlice::new(packet)];
             let send = || {
                 let message = MsgHdr::new().with_addr(&to).with_buffers(&buffers).with_control(&control);
                 SockRef::from(&self.socket).sendmsg(&message, 0)

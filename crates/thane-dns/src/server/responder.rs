@@ -103,11 +103,13 @@ impl Responder {
             // Check this before looking up the cell, because the directory may finish loading between the two calls.
             let is_loaded = cells.ensure_loaded().is_ok();
             if cells.get(&cell).is_some() {
-                let (question, cells) = (question.to_vec(), cells.clone());
+                let question = question.to_vec();
+                let cells = cells.clone();
                 return Next::Ask(Box::new(Unfinished::Cell { query, question, cells, cell }));
             }
             if !is_loaded {
-                let (question, client) = (question.to_vec(), client.clone());
+                let question = question.to_vec();
+                let client = client.clone();
                 return Next::Ask(Box::new(Unfinished::Loading { query, question, client }));
             }
         }
@@ -123,7 +125,8 @@ impl Responder {
                 lookup::reply(&query, &Index::default(), &self.zone, &Principal::internal(), 0)
             }
             _ => {
-                let (question, client) = (question.to_vec(), client.clone());
+                let question = question.to_vec();
+                let client = client.clone();
                 return Next::Ask(Box::new(Unfinished::Loading { query, question, client }));
             }
         };

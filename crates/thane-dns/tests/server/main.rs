@@ -26,6 +26,8 @@ async fn start(settings: Settings, services: Vec<Service>) -> (Node, Server) {
 }
 
 fn service(name: &str, address: &str, port: i64) -> Service {
-    let (id, name, address) = (name.to_owned(), name.to_owned(), address.to_owned());
+    let id = name.to_owned();
+    let name = name.to_owned();
+    let address = address.to_owned();
     Service { id, name, address, port, ..Service::default() }
 }

@@ -95,7 +95,8 @@ async fn each_recorded_question_has_its_answer() {
     let (node, server) = start(Settings::default(), Vec::new()).await;
     let services = node.services();
     let mut connection = Connection::open(server.addr()).await;
-    let (mut asked, mut wrong) = (0, Vec::new());
+    let mut asked = 0;
+    let mut wrong = Vec::new();
     for step in recorded["steps"].as_array().unwrap() {
         let body = &step["request"]["body"];
         if let Some(range) = step["repeat"]["i"].as_array() {

@@ -53,7 +53,8 @@ async fn a_client_that_sends_garbage_is_dropped_and_others_are_served() {
 async fn addresses_take_turns_and_places_keep_their_order() {
     let instance = |i: i64| Service { id: format!("web{i}"), ..service("web", &format!("10.0.0.{i}"), i) };
     let (_node, server) = start(Settings::default(), (1..=3).map(instance).collect()).await;
-    let (mut first, mut places) = (Vec::new(), Vec::new());
+    let mut first = Vec::new();
+    let mut places = Vec::new();
     for _ in 0..6 {
         // Resolvers query both address families, and the other family has no records.
         assert_eq!(ask(server.addr(), "web.service.consul", Rtype::AAAA).await.answer.len(), 0);

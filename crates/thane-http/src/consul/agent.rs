@@ -89,8 +89,10 @@ async fn voters(api: &Api) -> Vec<String> {
 }
 
 async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
-    let (node, settings) = (api.node(), api.settings());
-    let (member, stats) = (node.local_member().await, node.stats().await);
+    let node = api.node();
+    let settings = api.settings();
+    let member = node.local_member().await;
+    let stats = node.stats().await;
     let voters = voters(&api).await;
     let is_voter = voters.iter().any(|voter| voter == node.name());
     let checks = api.registry().checks();
@@ -160,7 +162,8 @@ async fn members(ApiRequest { api, principal, params, .. }: ApiRequest) -> Resul
     if params.has("wan") {
         return blocking::json(&wan::members(&api, &principal).await?);
     }
-    let (members, voters) = (api.node().members().await, voters(&api).await);
+    let members = api.node().members().await;
+    let voters = voters(&api).await;
     let visible = members.iter().filter(|member| principal.sees(Kind::Node, &member.name));
     blocking::json(&visible.map(|member| member_entry(&api, member, &voters)).collect::<Vec<_>>())
 }

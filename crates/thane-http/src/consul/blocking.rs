@@ -128,7 +128,8 @@ struct Wanted {
 impl Wanted {
     /// Returns `None` if the request does not block.
     fn read(params: &Params) -> Result<Option<Self>, ApiError> {
-        let (index, wait) = (known_index(params)?, wait(params)?);
+        let index = known_index(params)?;
+        let wait = wait(params)?;
         Ok((index > 0).then_some(Self { index, wait }))
     }
 }

@@ -96,7 +96,8 @@ async fn respond(
     read: impl Fn(&ConsistentStore) -> Result<Payload, ApiError> + Send,
 ) -> Result<Response, ApiError> {
     let known = blocking::known_index(params)?;
-    let (mode, until) = (Mode::read(params)?, Instant::now() + with_spread(blocking::wait(params)?));
+    let mode = Mode::read(params)?;
+    let until = Instant::now() + with_spread(blocking::wait(params)?);
     let kv = keys_of(api).await?;
     let mut changes = (known > 0).then(|| kv.changes(scope.clone()));
     let mut is_confirmed = false;

@@ -75,7 +75,8 @@ async fn node(ApiRequest { api, principal, name, params }: ApiRequest) -> Result
 }
 
 async fn datacenters(ApiRequest { api, principal, .. }: ApiRequest) -> Result<Response, ApiError> {
-    let (datacenter, coordinates) = (api.settings().datacenter.as_str(), places(&api, &principal).await);
+    let datacenter = api.settings().datacenter.as_str();
+    let coordinates = places(&api, &principal).await;
     blocking::json(&[Area { datacenter, id: "wan", coordinates }])
 }
 

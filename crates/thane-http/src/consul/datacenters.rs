@@ -197,12 +197,14 @@ impl Api {
 
     /// Serves the requests that other cells forward, until the returned handle is dropped.
     pub fn answer_cells(&self) -> Serving {
-        let (api, routes) = (self.clone(), self.router());
+        let api = self.clone();
+        let routes = self.router();
         self.node().cells().serve_clients(
             self.authorizer(),
             ClientService::HTTP,
             move |principal, message| {
-                let (api, routes) = (api.clone(), routes.clone());
+                let api = api.clone();
+                let routes = routes.clone();
                 async move {
                     let (RequestHead { method, uri, is_fallback }, body) =
                         decode(&message).map_err(|error| error.to_string())?;
@@ -248,7 +250,8 @@ impl Api {
         principal: Result<Principal, Error>,
         mut request: Request,
     ) -> Result<Response, ApiError> {
-        let (method, path) = (request.method(), request.uri().path());
+        let method = request.method();
+        let path = request.uri().path();
         let declaration = declarations::find(access::DECLARATIONS, method, path);
         let principal =
             if declaration == Some(Declaration::Open) { Principal::internal() } else { principal? };

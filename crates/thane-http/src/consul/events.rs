@@ -79,7 +79,8 @@ async fn fire(
 async fn list(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
     let name = params.get("name").unwrap_or_default();
     let known = blocking::known_index(&params)?;
-    let (start, wait) = (Instant::now(), blocking::wait(&params)?);
+    let start = Instant::now();
+    let wait = blocking::wait(&params)?;
     let is_wanted = |event: &str| (name.is_empty() || event == name) && principal.sees(Kind::Event, event);
     let mut changes = api.events().watch();
     loop {

@@ -99,7 +99,8 @@ async fn handle(
     if action == Action::Register {
         change.ensure_registrable()?;
     }
-    let (node, name) = (api.node(), change.registration.node.name.as_str());
+    let node = api.node();
+    let name = change.registration.node.name.as_str();
     let services = node.services();
     services.loaded().await.map_err(ApiError::internal)?;
     if principal.is_checked() {
@@ -169,7 +170,8 @@ async fn apply(
     action: Action,
     change: CatalogChange,
 ) -> Result<(), ApiError> {
-    let (services, name) = (node.services(), change.registration.node.name.clone());
+    let services = node.services();
+    let name = change.registration.node.name.clone();
     if action == Action::Register {
         if name != node.name() {
             return Ok(services

@@ -165,7 +165,8 @@ async fn read(ApiRequest { api, principal, name: key, params }: ApiRequest) -> R
     // Subscribe before the first read, so that no change is missed.
     let waiting = if blocking::waits(&params)? { Some(keys.waiting.watch(&store, &key)?) } else { None };
     let known = params.get("index").and_then(|it| it.parse().ok());
-    let (request, waits) = (wanted.identify(&key, &principal), waiting.is_some());
+    let request = wanted.identify(&key, &principal);
+    let waits = waiting.is_some();
     blocking::respond(&params, waiting, || {
         // A member that started alone returns to the loading state when it meets other replicas.
         store.ensure_loaded().map_err(ApiError::internal)?;
@@ -250,7 +251,8 @@ fn one(store: &Kv, key: &str, wanted: Wanted<'_>) -> Result<Answer, ApiError> {
     };
     let value = shown(&entry.value)?;
     let flags = Flags::of(store, key).get(key, &value);
-    let (hash, written) = (digest(key, &value, flags), entry.time);
+    let hash = digest(key, &value, flags);
+    let written = entry.time;
     match wanted {
         Wanted::Raw => Ok(Answer::new(StatusCode::OK, TEXT, value, hash, written)),
         _ => Answer::json(&[pair(&entry, &value, flags)], hash, written),
@@ -298,7 +300,10 @@ fn entries(store: &Kv, principal: &Principal, prefix: &str) -> impl Iterator<Ite
 
 fn tree(store: &Kv, principal: &Principal, prefix: &str) -> Result<Answer, ApiError> {
     let flags = Flags::below(store, prefix);
-    let (mut size, mut all, mut hash, mut written) = (Size::default(), Vec::new(), Fingerprint::new(), 0);
+    let mut size = Size::default();
+    let mut all = Vec::new();
+    let mut hash = Fingerprint::new();
+    let mut written = 0;
     for entry in entries(store, principal, prefix) {
         let value = shown(&entry.value)?;
         size.add(entry.key.len() + value.len())?;
@@ -319,7 +324,9 @@ fn tree(store: &Kv, principal: &Principal, prefix: &str) -> Result<Answer, ApiEr
 }
 
 fn listed(store: &Kv, principal: &Principal, prefix: &str, separator: &str) -> Result<Answer, ApiError> {
-    let (mut size, mut keys, mut written) = (Size::default(), Vec::new(), 0);
+    let mut size = Size::default();
+    let mut keys = Vec::new();
+    let mut written = 0;
     for entry in entries(store, principal, prefix) {
         size.add(entry.key.len())?;
         written = written.max(entry.time);

@@ -131,7 +131,8 @@ async fn respond(
     params: &Params,
     select: impl Fn(Vec<PreparedQuery>) -> Result<Vec<PreparedQuery>, ApiError> + Send + Sync,
 ) -> Result<Response, ApiError> {
-    let (services, queries) = (api.node().services(), queries(api));
+    let services = api.node().services();
+    let queries = queries(api);
     services.loaded().await.map_err(ApiError::internal)?;
     let changes =
         blocking::waits(params)?.then(|| queries.changes()).transpose().map_err(ApiError::internal)?;

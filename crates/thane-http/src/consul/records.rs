@@ -205,7 +205,8 @@ impl<'a> ServiceEntry<'a> {
     }
 
     pub(crate) fn listed(instance: &'a Instance) -> Self {
-        let (create_index, modify_index) = (index(instance.created, 0), index(instance.changed, 0));
+        let create_index = index(instance.created, 0);
+        let modify_index = index(instance.changed, 0);
         let mut own = Self::own(&instance.service);
         let is_given = |name: &str| instance.service.tagged_addresses.contains_key(name);
         // Add derived tagged addresses only for services of members. For an external service, Terraform would report

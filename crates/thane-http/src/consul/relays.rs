@@ -79,11 +79,14 @@ mod tests {
 
     #[tokio::test]
     async fn queries_share_a_relay_that_ends_with_the_last_of_them() {
-        let (agent, relays) = (Agent::start().await, Relays::default());
+        let agent = Agent::start().await;
+        let relays = Relays::default();
         let services = agent.api.node().services();
         let watch =
             |name: &str| relays.watch(services.catalog(), &[Subject::service("db"), Subject::service(name)]);
-        let (mut first, mut second, other) = (watch("web"), watch("web"), watch("mail"));
+        let mut first = watch("web");
+        let mut second = watch("web");
+        let other = watch("mail");
         assert_eq!(lock(&relays.0).len(), 2);
 
         agent.register(Service { id: "web".into(), name: "web".into(), ..Service::default() }).await;

@@ -89,7 +89,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_drain_waits_for_earlier_writes_and_rejects_later_ones() {
-        let (drain, start) = (Drain::default(), Instant::now());
+        let drain = Drain::default();
+        let start = Instant::now();
         let write = drain.admit().unwrap();
         let client = async {
             drain.started().await;

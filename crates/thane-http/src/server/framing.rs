@@ -75,7 +75,9 @@ impl Framing {
 
     /// Consumes the next bytes from the client. Returns their replacement, or `None` if they need no change.
     pub(super) fn escape(&mut self, input: &[u8]) -> Option<Vec<u8>> {
-        let (mut escaped, mut copied, mut at) = (Vec::new(), 0, 0);
+        let mut escaped = Vec::new();
+        let mut copied = 0;
+        let mut at = 0;
         while let Some(&byte) = input.get(at) {
             if self.state == State::Target && needs_escape(byte) {
                 escaped.extend_from_slice(&input[copied..at]);
@@ -188,7 +190,8 @@ mod tests {
 
     #[test]
     fn only_targets_change_however_the_bytes_are_split() {
-        let (length, padding) = (DECOY.len(), "x".repeat(2 * LINE_BYTES_MAX));
+        let length = DECOY.len();
+        let padding = "x".repeat(2 * LINE_BYTES_MAX);
         let chunks = format!("{length:x};a={padding}\r\n{DECOY}\r\n{length:X}\r\n{DECOY}\r\n0\r\n");
         let after_target = [
             " HTTP/1.1\r\nIf-None-Match: \"<a>\"\r\n\r\n".to_owned(),
@@ -201,7 +204,8 @@ mod tests {
         ];
         let requests =
             |target: &str| after_target.each_ref().map(|rest| format!("PUT {target}{rest}")).concat();
-        let (input, expected) = (requests("/<ä>?a=\"b\"#`"), requests("/%3C%C3%A4%3E?a=%22b%22%23%60"));
+        let input = requests("/<ä>?a=\"b\"#`");
+        let expected = requests("/%3C%C3%A4%3E?a=%22b%22%23%60");
         for read_bytes in 1..=input.len() {
             let mut framing = Framing::default();
             let output = escape(&mut framing, input.as_bytes(), read_bytes);

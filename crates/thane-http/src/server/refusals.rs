@@ -63,8 +63,9 @@ impl RefusalLog {
             return;
         }
         *logged = Some(Instant::now());
-        let (kind, explanation, suppressed) =
-            (refusal.name(), refusal.explanation(), std::mem::take(unlogged));
+        let kind = refusal.name();
+        let explanation = refusal.explanation();
+        let suppressed = std::mem::take(unlogged);
         tracing::warn!(target: "thane::http", kind, suppressed, "closed an HTTP connection from {client}: {explanation}");
     }
 }

@@ -80,7 +80,8 @@ impl Site {
     }
 
     pub(super) async fn respond(&self, request: Request, caller: &Caller) -> Response {
-        let (api, (parts, body)) = (&self.served.0, request.into_parts());
+        let api = &self.served.0;
+        let (parts, body) = request.into_parts();
         let declaration = api.authorizer().checks_requests().then(|| self.declaration(&parts)).flatten();
         let principal = match api.admit(&parts, declaration, caller) {
             Ok(principal) => principal,

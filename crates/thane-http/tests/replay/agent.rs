@@ -128,7 +128,8 @@ impl Drop for Backend {
 impl Backend {
     async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, status) = (listener.local_addr().unwrap(), Arc::new(AtomicU16::new(200)));
+        let address = listener.local_addr().unwrap();
+        let status = Arc::new(AtomicU16::new(200));
         let shown = Arc::clone(&status);
         let answer = async move || {
             let status = shown.load(Ordering::Relaxed);

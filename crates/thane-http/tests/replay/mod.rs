@@ -160,7 +160,8 @@ async fn ask_and_compare(step: &Value, agent: &Agent, names: &mut Names) -> Resu
     let want = if thane["status"].is_number() { thane } else { &step["answer"] };
     let request = Request::read(&step["request"], names);
     let meanwhile = step["meanwhile"].as_object().map(|meanwhile| {
-        let (http, request) = (agent.http, Request::read(&step["meanwhile"], names));
+        let http = agent.http;
+        let request = Request::read(&step["meanwhile"], names);
         let pause = Duration::from_millis(meanwhile["after_ms"].as_u64().unwrap());
         tokio::spawn(async move {
             tokio::time::sleep(pause).await;

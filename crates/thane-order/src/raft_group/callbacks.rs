@@ -56,7 +56,8 @@ impl<M: Member> RaftGroup<M> {
     /// Returns the followers that cannot call this leader. If one of them can, there are none, because that follower
     /// relays the members' requests.
     async fn blocked(&self, followers: &[(DiskId, String)]) -> Vec<String> {
-        let (mut calls, mut blocked) = (JoinSet::new(), Vec::new());
+        let mut calls = JoinSet::new();
+        let mut blocked = Vec::new();
         for (disk, name) in followers.iter().cloned() {
             let network = self.network.clone();
             calls.spawn(Box::pin(async move {

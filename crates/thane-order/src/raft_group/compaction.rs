@@ -38,7 +38,8 @@ impl<M: Member> RaftGroup<M> {
     /// database.
     pub(super) async fn keep_log_short(self: Arc<Self>) {
         loop {
-            let (mut retry, (entries, bytes)) = (RETRY, self.log_limits());
+            let mut retry = RETRY;
+            let (entries, bytes) = self.log_limits();
             _ = timeout(REVIEW_INTERVAL, self.log.exceeds(entries, bytes)).await;
             while self.is_log_too_long() || self.has_shrunk() {
                 self.compact_log().await;
@@ -55,7 +56,8 @@ impl<M: Member> RaftGroup<M> {
     }
 
     fn is_log_too_long(&self) -> bool {
-        let ((entries, bytes), (entries_max, bytes_max)) = (self.log.size(), self.log_limits());
+        let (entries, bytes) = self.log.size();
+        let (entries_max, bytes_max) = self.log_limits();
         entries > entries_max || bytes > bytes_max
     }
 

@@ -162,7 +162,8 @@ impl<M: Member> RaftGroup<M> {
             let _changing = self.begin_change().await?;
             self.in_time(self.raft.add_learner(disk, BasicNode::new(name), false)).await?;
         }
-        let (mut goal, mut begun) = (None, Instant::now());
+        let mut goal = None;
+        let mut begun = Instant::now();
         loop {
             let metrics = self.metrics();
             if !self.leads(&metrics) {
@@ -177,7 +178,8 @@ impl<M: Member> RaftGroup<M> {
                 if begun.elapsed() < ROUND {
                     return Ok(());
                 }
-                (goal, begun) = (Some(last), Instant::now());
+                goal = Some(last);
+                begun = Instant::now();
             } else if Instant::now() >= until {
                 return Err(Error::unavailable(format!(
                     "{name} is still catching up (entry {has} of {last}) and has no vote yet; repeat the command \
@@ -254,11 +256,9 @@ impl<M: Member> RaftGroup<M> {
         let mut answers = JoinSet::new();
         for id in voters.iter().copied().filter(|id| *id != self.own) {
             let Some(node) = members.get_node(&id) else { continue };
-            let (network, name, alive) = (
-                self.network.clone(),
-                node.addr.clone(),
-                VoterRequest::Heartbeat { term: metrics.current_term },
-            );
+            let network = self.network.clone();
+            let name = node.addr.clone();
+            let alive = VoterRequest::Heartbeat { term: metrics.current_term };
             answers.spawn(async move { network.call(&name, id, &alive, REACHABLE_FOR).await.is_ok() });
         }
         let answered = answers.join_all().await.into_iter().filter(|it| *it).count();
@@ -310,7 +310,8 @@ impl<M: Member> RaftGroup<M> {
     }
 
     pub(super) async fn maintain(self: Arc<Self>) {
-        let (mut logged, mut rivals) = (String::new(), Vec::new());
+        let mut logged = String::new();
+        let mut rivals = Vec::new();
         loop {
             tokio::time::sleep(Duration::from_millis(if self.shared.sequencer().keys().is_empty() {
                 50

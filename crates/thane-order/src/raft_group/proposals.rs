@@ -115,7 +115,8 @@ impl<M: Member> RaftGroup<M> {
     /// Takes proposals from the queue, and writes them in batches.
     pub(super) async fn order(self: Arc<Self>, mut waiting: mpsc::Receiver<Proposal>) {
         let open = Arc::new(Semaphore::new(BATCHES_MAX));
-        let (mut next, mut batching) = (None, Batching::default());
+        let mut next = None;
+        let mut batching = Batching::default();
         loop {
             let Ok(permit) = Arc::clone(&open).acquire_owned().await else { return };
             let first = match next.take() {
@@ -127,7 +128,8 @@ impl<M: Member> RaftGroup<M> {
             if self.disk.busy_for() < OVERLAP_AFTER {
                 _ = timeout(OVERLAP_AFTER, self.log.synced()).await;
             }
-            let (mut messages, mut bytes) = (first.messages(), first.bytes());
+            let mut messages = first.messages();
+            let mut bytes = first.bytes();
             let mut together = vec![first];
             while let Some(another) = batching.next(&mut waiting, together.len(), None).await {
                 messages += another.messages();

@@ -77,7 +77,8 @@ impl<M: Member> RaftGroup<M> {
     async fn statuses(&self, voters: impl Iterator<Item = String>) -> Vec<(String, Box<VoterStatus>)> {
         let mut statuses = JoinSet::new();
         for name in voters {
-            let (member, group) = (self.member.clone(), self.group);
+            let member = self.member.clone();
+            let group = self.group;
             statuses.spawn(Box::pin(async move {
                 let response =
                     member.call(&name, service(group), Question::Status.encode(), RPC_TIMEOUT).await;

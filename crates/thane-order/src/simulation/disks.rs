@@ -131,7 +131,8 @@ impl SimDisk {
     /// Opens the disk after a restart of the host. Only flushed writes survive.
     pub(super) fn open(&self, life: u64) -> (Content, Writer) {
         let mut state = self.state();
-        (state.life, state.fuse) = (life, None);
+        state.life = life;
+        state.fuse = None;
         state.unflushed.clear();
         (state.content.clone(), Writer { disk: self.clone(), life })
     }

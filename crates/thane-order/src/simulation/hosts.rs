@@ -144,7 +144,8 @@ impl World {
             busy: BTreeMap::new(),
             problems: BTreeSet::new(),
         });
-        let (began, publishing_has_ended) = (Instant::now(), AtomicBool::new(false));
+        let began = Instant::now();
+        let publishing_has_ended = AtomicBool::new(false);
         let prints_events = std::env::var("THANE_SEEDS").is_ok_and(|seeds| seeds.starts_with("1@"));
         Arc::new(Self {
             bug,
@@ -332,7 +333,8 @@ impl World {
         // A rejection promises that a proposal was not accepted, which relies on TCP delivering it only once.
         let is_proposal = Question::author(relayed(&question).as_ref().unwrap_or(&question)).is_some();
         let is_doubled = self.state().rng.chance(0.02) && !is_proposal;
-        let (world, names) = (Arc::clone(self), (from.to_owned(), to.to_owned()));
+        let world = Arc::clone(self);
+        let names = (from.to_owned(), to.to_owned());
         let deliver = async move {
             if world.state().firewalled.contains(&names) {
                 return None;
@@ -342,7 +344,9 @@ impl World {
             tokio::time::sleep(way).await;
             if is_doubled {
                 // The response to a duplicate is dropped.
-                let (by, body, answer) = (from.clone(), question.clone(), Box::new(drop::<Bytes>));
+                let by = from.clone();
+                let body = question.clone();
+                let answer = Box::new(drop::<Bytes>);
                 world
                     .service(&to, service)?
                     .send(IncomingCall { by, role: None, body, answer })

@@ -35,7 +35,8 @@ pub(super) async fn send(
 pub(super) fn requests(term: u64, disk: DiskId) -> [VoterRequest; 8] {
     let place = |index| LogId::new(leader_id(term, disk), index);
     let entries = vec![Entry { log_id: place(1), payload: EntryPayload::Blank }];
-    let (prev_log_id, leader_commit) = (None, Some(place(1)));
+    let prev_log_id = None;
+    let leader_commit = Some(place(1));
     let vote = Vote::new_committed(term, disk);
     let meta = SnapshotMeta { last_log_id: Some(place(1 << 20)), ..SnapshotMeta::default() };
     [

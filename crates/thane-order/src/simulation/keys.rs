@@ -120,7 +120,9 @@ pub(super) async fn restore_backups(world: Arc<World>) -> Seen {
             return seen;
         }
         let Some(backup) = backup else { continue };
-        let (id, bytes, above) = (rng.u64(), backup.encode(), backup.position.revision);
+        let id = rng.u64();
+        let bytes = backup.encode();
+        let above = backup.position.revision;
         let half = bytes.len() / 2;
         let part = |offset: usize, end| RestoreStep::Part {
             id,

@@ -77,7 +77,8 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, mut waiting: mpsc::UnboundedReceiver<Queued>) {
-        let (mut queued, mut saved) = (Vec::new(), None);
+        let mut queued = Vec::new();
+        let mut saved = None;
         while waiting.recv_many(&mut queued, usize::MAX).await > 0 {
             while self.world.voters().is_empty() {
                 sleep(RETRY_DELAY).await;

@@ -39,7 +39,8 @@ fn transfer_under_writes(seed: u64, voters: &'static [&str]) {
             let writes = async {
                 let until = Instant::now() + Duration::from_secs(2);
                 while Instant::now() < until {
-                    let (began, text) = (Instant::now(), world.now().to_string());
+                    let began = Instant::now();
+                    let text = world.now().to_string();
                     assert!(publisher.publish(vec![(text, Authority::Required)]).await);
                     assert!(began.elapsed() < PAUSE_MAX, "{successor}: {:?}", began.elapsed());
                 }

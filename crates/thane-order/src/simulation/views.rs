@@ -59,7 +59,8 @@ impl Views {
     }
 
     pub(super) fn start(&self, world: &Arc<World>, name: &str) {
-        let (view, mut tasks) = (View::new(name), JoinSet::new());
+        let view = View::new(name);
+        let mut tasks = JoinSet::new();
         tasks.spawn(view.clone().run(SimLink { world: Arc::clone(world), name: name.to_owned() }));
         tasks.spawn(watch(Arc::clone(world), name.to_owned(), view.clone()));
         self.state().running.insert(name.to_owned(), (view, tasks));
@@ -89,7 +90,8 @@ impl Views {
         if !freshness.is_loaded() {
             return;
         }
-        let (revision, mut state) = (view.replica().revision(), self.state());
+        let revision = view.replica().revision();
+        let mut state = self.state();
         if state.served.insert(name.to_owned(), revision).is_some_and(|before| revision < before) {
             state.wrong.insert(format!("reads at {name} went back in time"));
         }

@@ -18,7 +18,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let folder = std::env::temp_dir().join(format!("thane-leader-{}", std::process::id()));
     std::fs::create_dir_all(&folder)?;
     let start = |name| Node::builder().name(name).bind("127.0.0.1:0").topics(true);
-    let (ada, ben) = (start("ada").start().await?, start("ben").start().await?);
+    let ada = start("ada").start().await?;
+    let ben = start("ben").start().await?;
     ben.join(ada.local_addr()).await?;
     // A real cluster has three voters.
     let order = Order::voters(["ada"]).folder(&folder).start(&ada)?;

@@ -70,7 +70,8 @@ impl Probes {
     pub(super) fn new() -> Self {
         let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
         let (connections, scripts) = concurrency(files.unwrap_or(usize::MAX));
-        let (connections, scripts) = (Slots::new(connections), Slots::new(scripts));
+        let connections = Slots::new(connections);
+        let scripts = Slots::new(scripts);
         Self { connections: Arc::new(connections), scripts: Arc::new(scripts), tls: Arc::default() }
     }
 

@@ -142,7 +142,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_pace_follows_the_latest_probe() {
-        let (slots, mut pace) = (Slots::new(4), Pace::Unknown);
+        let slots = Slots::new(4);
+        let mut pace = Pace::Unknown;
         for (seconds, expected) in [(0, Pace::Quick), (2, Pace::Slow), (2, Pace::Slow), (0, Pace::Quick)] {
             slots.run(&mut pace, || sleep(Duration::from_secs(seconds))).await.unwrap();
             assert_eq!(pace, expected);

@@ -151,7 +151,8 @@ impl CheckState {
     }
 
     fn set(&mut self, health: Health, now: Time) {
-        (self.health, self.has_result) = (health, true);
+        self.health = health;
+        self.has_result = true;
         let since = self.critical_since.unwrap_or(now);
         // A service that cannot be probed may be healthy, and would stay deregistered after the agent's problem is fixed.
         let is_seen_critical = health == Health::Critical && self.not_run <= NOT_RUN_MAX;

@@ -196,7 +196,8 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<Chec
 
 impl Draft {
     fn options(&self) -> Result<CheckOptions, Error> {
-        let (warning, critical) = (self.failures_before_warning, self.failures_before_critical);
+        let warning = self.failures_before_warning;
+        let critical = self.failures_before_critical;
         if critical != 0 && warning > critical {
             return Err(Error::invalid(format!(
                 "failures_before_warning ({warning}) is greater than failures_before_critical ({critical}): lower it"

@@ -151,7 +151,9 @@ struct Places<'a> {
 impl Places<'_> {
     fn place(&mut self, at: usize) -> String {
         if at < self.at {
-            (self.at, self.line, self.column) = (0, 1, 1);
+            self.at = 0;
+            self.line = 1;
+            self.column = 1;
         }
         let passed = self.text.get(self.at..at).unwrap_or_default();
         self.line += passed.matches('\n').count();
@@ -242,7 +244,8 @@ pub fn validate(path: &Path) -> Vec<Problem> {
         Ok(files) => files,
         Err(error) => return problem(format!("the directory cannot be read: {error}"), true),
     };
-    let (mut problems, mut found) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut found = Vec::new();
     for file in files {
         match examine(&file) {
             Ok(definitions) => found.extend(definitions),

@@ -96,7 +96,8 @@ impl Draft<'_> {
 
     /// Finds the aliases that are new, or that depend directly or through other aliases on something that has changed.
     pub(super) fn stale_aliases(&self) -> BTreeMap<String, Stale> {
-        let (mut pending, mut visited) = (Vec::new(), BTreeSet::new());
+        let mut pending = Vec::new();
+        let mut visited = BTreeSet::new();
         let known = &self.state.aliases;
         for (id, after) in self.entries.iter().filter(|(id, _)| id.node.is_empty()) {
             let aliases = || after.iter().flat_map(Entry::aliases).map(|(check, _)| check);

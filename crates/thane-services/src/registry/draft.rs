@@ -83,7 +83,8 @@ impl<'a> Draft<'a> {
         source: Source,
     ) -> Result<(), RegistryError> {
         let spec = spec.into();
-        let (id, ids) = (spec.id().to_owned(), spec.check_ids());
+        let id = spec.id().to_owned();
+        let ids = spec.check_ids();
         let ServiceSpec { mut service, checks } = spec;
         if service.name.is_empty() {
             return Err(RegistryError::Invalid("Missing service name".to_owned()));
@@ -127,7 +128,8 @@ impl<'a> Draft<'a> {
                 entry.registered_tags = overridden;
             }
         }
-        (entry.about, entry.source) = (About::Service(Arc::new(service)), source);
+        entry.about = About::Service(Arc::new(service));
+        entry.source = source;
     }
 
     pub(super) fn override_tags(&mut self, id: &str, tags: Vec<String>) -> Result<(), RegistryError> {
@@ -204,7 +206,8 @@ impl<'a> Draft<'a> {
             return Err(RegistryError::UnknownService(record.service.clone()));
         };
         let before = entry.defined.remove(&id).zip(entry.check(&id).cloned());
-        let (definition, kind) = (&spec.definition, spec.kind());
+        let definition = &spec.definition;
+        let kind = spec.kind();
         let is_same = before.as_ref().is_some_and(|(before, _)| *before.spec == spec);
         let before = before.filter(|(before, check)| is_same || check.kind == kind && before.has_result);
         let expiry = before.as_ref().filter(|_| is_same).and_then(|(before, _)| before.expiry);
@@ -214,7 +217,8 @@ impl<'a> Draft<'a> {
             }
             None => (definition.initial, String::new(), false, None),
         };
-        let (name, notes) = (definition.name.clone(), definition.notes.clone());
+        let name = definition.name.clone();
+        let notes = definition.notes.clone();
         entry.set_check(Check { id: id.clone(), name, notes, kind: kind.to_owned(), health, output });
         let mut defined = Defined { spec: Arc::new(spec), source, has_result, announced, expiry };
         if !is_same && health != Health::Critical {

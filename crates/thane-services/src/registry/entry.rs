@@ -122,7 +122,8 @@ impl Entry {
         }
         let checks = self.checks_mut();
         if let Ok(at) = checks.binary_search_by(|check| check.id.as_str().cmp(id)) {
-            (checks[at].health, checks[at].output) = (health, output);
+            checks[at].health = health;
+            checks[at].output = output;
         }
     }
 

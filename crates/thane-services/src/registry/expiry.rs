@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn one_saved_expiry_covers_the_reports_of_a_tenth_of_the_ttl() {
-        let (ttl, at) = (Duration::from_secs(100), |second| UNIX_EPOCH + Duration::from_secs(second));
+        let ttl = Duration::from_secs(100);
+        let at = |second| UNIX_EPOCH + Duration::from_secs(second);
         let saved = Expiry::new(ttl, at(1000));
         let covered = [999, 1000, 1010, 1011].map(|second| saved.covers(ttl, at(second)));
         assert_eq!(covered, [false, true, true, false]);

@@ -74,7 +74,9 @@ impl Draft<'_> {
             ),
         };
         let name = if what == "node" { "Node Maintenance Mode" } else { "Service Maintenance Mode" };
-        let (id, name, kind) = (id.to_owned(), name.to_owned(), KIND.to_owned());
+        let id = id.to_owned();
+        let name = name.to_owned();
+        let kind = KIND.to_owned();
         let check = Check { id, name, notes, kind, health: Health::Critical, output: String::new() };
         self.set_plain_check(record, check);
     }

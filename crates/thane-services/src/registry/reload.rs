@@ -65,7 +65,8 @@ impl Registry {
             report(&place, draft.register_check(definition, Source::File));
             last_place = place;
         }
-        let (mut records, mut bytes) = (0, 0);
+        let mut records = 0;
+        let mut bytes = 0;
         for (id, entry) in &draft.entries {
             let size =
                 write(id, entry.as_ref()).and_then(|write| record_size(&Outputs::Omitted.apply(write)));

@@ -411,7 +411,8 @@ async fn everything_is_there_after_a_restart() {
     registry.maintain_node(Some("dust".to_owned())).await.unwrap();
     // A client's latest output is saved shortly afterward, without another request.
     until(&registry, |registry| registry.0.shared.state().behind.is_empty()).await;
-    let (services, checks) = (registry.services(), registry.checks());
+    let services = registry.services();
+    let checks = registry.checks();
     drop(registry);
     let registry = Registry::start(&node).await.unwrap();
     assert_eq!((registry.services(), registry.checks()), (services, checks));
@@ -610,7 +611,8 @@ fn records_from_the_first_release_are_readable() {
 
     let mut private = vec![1];
     private.extend_from_slice(PERSISTED.as_bytes());
-    let (id, record) = (RecordId::service("web"), Some(entry.record()));
+    let id = RecordId::service("web");
+    let record = Some(entry.record());
     let write = Write { id, record, private: private.into() };
     let restored = Entry::restore(write.clone()).unwrap().unwrap();
     assert!(restored.is_same(entry));
@@ -745,7 +747,8 @@ fn a_change_evaluates_only_the_aliases_that_depend_on_it() {
     let mut state = State::default();
     apply(&mut state, |draft| {
         for number in 0..10 {
-            let (target, follower) = (format!("db{number}"), format!("web{number}"));
+            let target = format!("db{number}");
+            let follower = format!("web{number}");
             for definition in [web(&target, 1, vec![ttl(None)]), web(&follower, 1, vec![alias(&target)])] {
                 draft.register_service(definition, ExistingChecks::Keep, Source::Program).unwrap();
             }
@@ -761,7 +764,9 @@ fn a_change_evaluates_only_the_aliases_that_depend_on_it() {
 
 /// The state that an alias of `target` must have, computed from scratch.
 fn expected_alias(state: &State, target: &str) -> Health {
-    let (mut pending, mut seen, mut worst) = (vec![target, ""], BTreeSet::new(), Health::Passing);
+    let mut pending = vec![target, ""];
+    let mut seen = BTreeSet::new();
+    let mut worst = Health::Passing;
     while let Some(service) = pending.pop() {
         match state.entries.get(&RecordId::service(service)) {
             None if !service.is_empty() => worst = Health::Critical,
@@ -784,7 +789,8 @@ proptest::proptest! {
     fn aliases_agree_with_a_full_evaluation(steps in proptest::collection::vec((0..7, 0..4_usize, 0..4_usize, 0..5_u8), 1..40)) {
         let mut state = State::default();
         for (action, first, second, number) in steps {
-            let (service, id) = (["", "a", "b", "c"][first], number.to_string());
+            let service = ["", "a", "b", "c"][first];
+            let id = number.to_string();
             let own = |probe| CheckDefinition { service_id: Some(service.to_owned()), initial: Health::Passing, ..check(Some(&id), probe) };
             // Steps that name a missing service are rejected, and change nothing.
             apply(&mut state, |draft| match action {

@@ -79,17 +79,22 @@ fn topics(setup: &Setup) -> Topics {
 impl Aging {
     pub(super) fn add_host(&mut self, role: Role) -> HostId {
         let mut config = Config::lan("unnamed", self.world.next_addr());
-        (config.topics, config.kv, config.services) = (true, true, true);
+        config.topics = true;
+        config.kv = true;
+        config.services = true;
         // Compression would take a quarter of the run's time.
         config.compression = false;
         // Probes carry coordinates only while those drift, which would hide a trend in the idle traffic.
         config.coordinates = false;
         if role == Role::Visitor {
             // Most of the run's time goes into visitors, so they do not linger.
-            (config.broadcast_timeout, config.leave_propagate_delay) = (LEAVING, Duration::ZERO);
+            config.broadcast_timeout = LEAVING;
+            config.leave_propagate_delay = Duration::ZERO;
             let host = self.world.add_host(config);
             self.world.set_layers(host, |_| {
-                let (topics, store, services) = (Topics::default(), Kv::default(), Services::default());
+                let topics = Topics::default();
+                let store = Kv::default();
+                let services = Services::default();
                 vec![
                     Box::new(GossipOnly(topics)),
                     Box::new(GossipOnly(store)),
@@ -100,7 +105,8 @@ impl Aging {
         }
         config.abilities = config.abilities | Capabilities::layer(operator::NUMBER);
         let host = self.world.add_host(config);
-        let (setup, views) = (self.setup, self.tokens.views());
+        let setup = self.setup;
+        let views = self.tokens.views();
         self.world.add_disk(host, false);
         self.world.set_layers(host, move |_| {
             let records = Operator::default();

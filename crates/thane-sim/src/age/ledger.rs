@@ -147,7 +147,8 @@ impl Aging {
     }
 
     fn publish(&mut self, host: HostId, topic: &str, text: String) -> Result<Bytes, Violation> {
-        let (payload, time) = (Bytes::from(text), self.world.wall_clock(host));
+        let payload = Bytes::from(text);
+        let time = self.world.wall_clock(host);
         self.ask(
             host,
             TopicCommand::Publish { topic: topic.to_owned(), time, payloads: vec![payload.clone()] },
@@ -163,7 +164,8 @@ impl Aging {
         };
         self.ledger.ordered += 1;
         self.ledger.unread.insert(payload.clone());
-        let (first, time) = (self.ledger.ordered, self.world.wall_clock(self.residents[0]));
+        let first = self.ledger.ordered;
+        let time = self.world.wall_clock(self.residents[0]);
         let origins = vec![Origin { sender, count: 1, ahead: 0 }];
         let batch = Batch { group: 0, topic, first, time, origins, payloads: vec![payload] };
         for index in 0..VOTERS {
@@ -251,7 +253,8 @@ impl Aging {
     }
 
     fn store_problem(&self, host: HostId) -> Option<String> {
-        let (name, store) = (self.world.name(host), self.world.store(host)?);
+        let name = self.world.name(host);
+        let store = self.world.store(host)?;
         let count = store.get(COUNTER).map_or(Value::Counter(0), |entry| entry.value);
         if count != Value::Counter(self.ledger.count) {
             return Some(format!("{name} has {count:?} after {} increments", self.ledger.count));

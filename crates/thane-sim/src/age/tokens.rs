@@ -58,7 +58,8 @@ impl Aging {
         if self.tokens.views.of(host).is_none() {
             return Ok(());
         }
-        let (keys, rows) = (vec![self.tokens.key.public_key()], self.world.rows(host).all(NUMBER));
+        let keys = vec![self.tokens.key.public_key()];
+        let rows = self.world.rows(host).all(NUMBER);
         let commands =
             [OperatorCommand::Trust { keys }, OperatorCommand::Restore { rows }, OperatorCommand::Keep];
         commands.iter().try_for_each(|command| self.command_records(host, command))
@@ -126,7 +127,8 @@ impl Aging {
     /// Checks that a member has the same records as the first resident, and no revoked token among them.
     pub(super) fn token_problem(&self, host: HostId) -> Option<String> {
         let records = |host| self.tokens.views.of(host).map(|view| view.keys_and_records().1);
-        let (name, theirs) = (self.world.name(host), records(host)?);
+        let name = self.world.name(host);
+        let theirs = records(host)?;
         let never_expires = |record: &&Record| {
             record.kind() == kind::TOKEN
                 && wire::decode(record.body()).is_ok_and(|TokenBody { expires, .. }| expires.is_none())

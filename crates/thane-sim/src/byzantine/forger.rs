@@ -189,8 +189,10 @@ impl Forger {
 
     /// Builds a state exchange whose contents are mostly false.
     fn exchange(&self, rng: &mut SimRng) -> Vec<u8> {
-        let (mut records, mut count) = (Vec::new(), 0);
-        let (mut ltimes, mut left) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut count = 0;
+        let mut ltimes = Vec::new();
+        let mut left = Vec::new();
         for (name, addr) in &self.members {
             if rng.chance(0.3) {
                 continue;
@@ -245,8 +247,10 @@ impl Forger {
         let none = (self.name.clone(), self.addr);
         let (victim, victim_addr) = rng.pick(&self.members).unwrap_or(&none);
         let (other, other_addr) = rng.pick(&self.members).unwrap_or(&none);
-        let (incarnation, seq) = (self.incarnation(victim, rng), rng.below(1000) as u32);
-        let (bytes, other_bytes) = (ip_bytes(*victim_addr), ip_bytes(*other_addr));
+        let incarnation = self.incarnation(victim, rng);
+        let seq = rng.below(1000) as u32;
+        let bytes = ip_bytes(*victim_addr);
+        let other_bytes = ip_bytes(*other_addr);
         let port = victim_addr.port();
         let ghost = format!("ghost-{}", rng.below(GHOSTS));
         let meta = random_bytes(rng, 40);

@@ -76,7 +76,8 @@ impl Action {
 /// Returns whether some order of the operations explains all their results. The register starts without a value.
 pub fn is_linearizable(history: Vec<Operation>) -> bool {
     let search = Search::new(history);
-    let (mut stack, mut seen) = (vec![State::default()], BTreeSet::new());
+    let mut stack = vec![State::default()];
+    let mut seen = BTreeSet::new();
     while let Some(state) = stack.pop() {
         if state.first_open == search.completed.len() {
             return true;
@@ -263,7 +264,8 @@ mod tests {
     fn many_unknown_outcomes_do_not_hide_a_stale_read() {
         let mut history = Vec::new();
         for round in 1..=100 {
-            let (at, lost) = (round * 10, Some(1000 + round));
+            let at = round * 10;
+            let lost = Some(1000 + round);
             let timed_out = [
                 Action::Write(lost),
                 Action::Write(None),
@@ -298,7 +300,8 @@ mod tests {
         ) {
             let value = |number: u64| (number > 0).then_some(number);
             let history: Vec<_> = drawn.iter().map(|(called, lasts, kind, one, other)| {
-                let (expected, new) = (value(*one), value(*other));
+                let expected = value(*one);
+                let new = value(*other);
                 let is_known = *kind % 4 > 0;
                 let action = match kind {
                     0..3 => Action::Write(new),

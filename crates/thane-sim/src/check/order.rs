@@ -48,7 +48,8 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
         }
     }
     let mut places: BTreeMap<&str, u64> = BTreeMap::new();
-    let (mut expected, mut time): (u64, u64) = (1, 0);
+    let mut expected: u64 = 1;
+    let mut time: u64 = 0;
     for (number, (Heard { time: at, text, .. }, _)) in &order {
         if *number != expected {
             wrong.push(format!("no member has number {expected}, although number {number} was delivered"));
@@ -59,7 +60,8 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
         if let Some(first) = places.insert(text, *number) {
             wrong.push(format!("{text:?} appears twice, as numbers {first} and {number}"));
         }
-        (expected, time) = (number + 1, *at);
+        expected = number + 1;
+        time = *at;
     }
     let mut acknowledged: Vec<(&Wanted, u64, u64)> = Vec::new();
     for it in wanted {
@@ -91,7 +93,8 @@ fn overtaken(acknowledged: &mut [(&Wanted, u64, u64)]) -> Vec<String> {
         acknowledged.iter().map(|(message, at, number)| (*at, *number, message.text.as_str())).collect();
     ended.sort_unstable();
     acknowledged.sort_unstable_by_key(|(it, ..)| it.since);
-    let (mut next, mut highest): (usize, (u64, &str)) = (0, (0, ""));
+    let mut next: usize = 0;
+    let mut highest: (u64, &str) = (0, "");
     let mut wrong: Vec<String> = Vec::new();
     for (it, _, number) in acknowledged {
         while let Some((at, ended, text)) = ended.get(next)

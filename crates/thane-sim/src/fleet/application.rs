@@ -84,11 +84,13 @@ impl Fleet {
     }
 
     fn call_all(&mut self, from: HostId, service: u8, name: &str, retry_for: Duration) -> Vec<(u64, String)> {
-        let (now, own) = (self.world.now(), cell_name(self.world.observer.cell_of(from)));
+        let now = self.world.now();
+        let own = cell_name(self.world.observer.cell_of(from));
         let mut calls = Vec::new();
         for listing in self.directory(from).all(now) {
             self.next_call += 1;
-            let (id, cell) = (self.next_call, listing.name);
+            let id = self.next_call;
+            let cell = listing.name;
             calls.push((id, cell.clone()));
             if cell == own {
                 let answer = self.execute(from, service, name);
@@ -111,7 +113,8 @@ impl Fleet {
 
     /// Sends a user event to all cells.
     pub fn broadcast(&mut self, from: HostId) -> Broadcast {
-        let (name, begun) = (format!("event-{}", self.next_call), self.world.now());
+        let name = format!("event-{}", self.next_call);
+        let begun = self.world.now();
         Broadcast { calls: self.call_all(from, EVENT, &name, EVENT_RETRY), name, begun }
     }
 
@@ -147,7 +150,8 @@ impl Fleet {
         member: &str,
     ) -> Result<Option<bool>, Violation> {
         self.next_call += 1;
-        let (id, cell) = (self.next_call, cell_name(cell));
+        let id = self.next_call;
+        let cell = cell_name(cell);
         let request = Request {
             cell: cell.clone(),
             service: FIND,

@@ -176,7 +176,8 @@ impl Auditor {
 impl Observer for Auditor {
     fn started(&mut self, at: Time, process: ProcessId, node: &Node) {
         let record = &mut self.hosts[process.host.index()];
-        (record.started, record.last_packet) = (at, None);
+        record.started = at;
+        record.last_packet = None;
         record.silence_max = node.config().probe_interval + node.config().probe_timeout;
     }
 

@@ -147,7 +147,8 @@ impl Fleet {
         }
         self.forbid(Promise::FindsOthers, |fleet| {
             hosts.iter().find_map(|host| {
-                let (now, directory) = (fleet.world.now(), fleet.directory(*host));
+                let now = fleet.world.now();
+                let directory = fleet.directory(*host);
                 let listing = directory.all(now).find(|listing| listing.age > now.since_start() + SECOND)?;
                 Some(format!(
                     "{} has had no update from {} for {:?}",

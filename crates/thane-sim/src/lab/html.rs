@@ -65,7 +65,8 @@ fn whole(title: &str, body: &str, drawings: &Drawings) -> String {
     let data = serde_json::to_string(drawings)
         .expect("invariant: the chart data is always serializable")
         .replace('<', "\\u003c");
-    let (style, script) = (include_str!("html/page.css"), include_str!("html/page.js"));
+    let style = include_str!("html/page.css");
+    let script = include_str!("html/page.js");
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
@@ -135,7 +136,8 @@ fn tiles(page: &mut String, study: &Study) {
     _ = writeln!(page, "<div class=\"tiles\">");
     for measure in FIRST.iter().filter_map(|key| MEASURES.iter().find(|measure| measure.key == *key)) {
         if let Some(summary) = study.summary(measure) {
-            let (value, title) = (measure.unit.show(summary.median), plain(measure.title));
+            let value = measure.unit.show(summary.median);
+            let title = plain(measure.title);
             let group = plain(measure.group);
             _ = writeln!(page, "<div class=\"tile\"><b>{value}</b><span>{title}</span><i>{group}</i></div>");
         }
@@ -174,8 +176,10 @@ fn places(page: &mut String, drawings: &Drawings) {
 fn entries(lanes: &Lanes) -> String {
     let mut rows = String::new();
     for entry in lanes.entries.iter().take(ROWS_MAX) {
-        let (at, by, word, why) =
-            (format!("{:.3} s", entry.at), plain(&entry.seen_by), entry.kind.word(), plain(&entry.why));
+        let at = format!("{:.3} s", entry.at);
+        let by = plain(&entry.seen_by);
+        let word = entry.kind.word();
+        let why = plain(&entry.why);
         _ = writeln!(rows, "<tr><td class=\"n\">{at}</td><td>{by}</td><td>{word}</td><td>{why}</td></tr>");
     }
     format!(
@@ -207,7 +211,8 @@ fn compared(page: &mut String, both: &Comparison) {
     );
     let columns = "<th class=\"n\">A</th><th class=\"n\">B</th><th>B compared with A</th>";
     grouped(page, columns, |measure| {
-        let (a, b) = (both.a.summary(measure), both.b.summary(measure));
+        let a = both.a.summary(measure);
+        let b = both.b.summary(measure);
         if a.is_none() && b.is_none() {
             return None;
         }
@@ -263,7 +268,8 @@ fn tables(page: &mut String, studies: &[(&str, &Study)]) {
             for crash in report.crashes.iter().take(ROWS_MAX) {
                 let cells = [crash.suspected, crash.first, crash.half, crash.last]
                     .map(|value| format!("<td class=\"n\">{}</td>", time(value)));
-                let (at, unaware) = (seconds(crash.at), crash.unaware);
+                let at = seconds(crash.at);
+                let unaware = crash.unaware;
                 _ = writeln!(
                     page,
                     "<tr><td>{}</td><td class=\"n\">{at}</td>{}<td class=\"n\">{unaware}</td></tr>",
@@ -284,8 +290,9 @@ fn tables(page: &mut String, studies: &[(&str, &Study)]) {
                 "<tr><th>what changed</th><th class=\"n\">at</th><th class=\"n\">converged after</th></tr>"
             );
             for agreement in report.agreements.iter().take(ROWS_MAX) {
-                let (what, at, after) =
-                    (plain(&agreement.what), seconds(agreement.at), time(agreement.after));
+                let what = plain(&agreement.what);
+                let at = seconds(agreement.at);
+                let after = time(agreement.after);
                 _ = writeln!(
                     page,
                     "<tr><td>{what}</td><td class=\"n\">{at}</td><td class=\"n\">{after}</td></tr>"

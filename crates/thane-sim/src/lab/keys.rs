@@ -98,7 +98,8 @@ macro_rules! setting {
 pub const KEYS: &[Key] = &[
     // This must come first, because it resets all member settings.
     flag("cluster", "profile", "Serf's profile: lan, wan or local.", |setup, text| {
-        let (name, addr) = (setup.config.name.clone(), setup.config.advertise);
+        let name = setup.config.name.clone();
+        let addr = setup.config.advertise;
         setup.config = match text {
             "lan" => Config::lan(name, addr),
             "wan" => Config::wan(name, addr),
@@ -222,7 +223,8 @@ pub const KEYS: &[Key] = &[
                 )));
             };
             let between = setup.quality.loss.mean();
-            let (lasting, every) = (time_over_zero(lasting)?, time_over_zero(every)?);
+            let lasting = time_over_zero(lasting)?;
+            let every = time_over_zero(every)?;
             setup.quality.loss = Loss::Bursts(Bursts { every, lasting, within: 1.0, between });
             Ok(())
         },
@@ -466,7 +468,8 @@ fn latency(text: &str) -> Result<Latency, SetupError> {
         // Three dots are a common spelling. Do not read the third as a decimal point.
         [single] => match single.split_once("...").or_else(|| single.split_once("..")) {
             Some((from, to)) => {
-                let (from, to) = (time(from)?, time(to)?);
+                let from = time(from)?;
+                let to = time(to)?;
                 if from <= to {
                     Ok(Latency::Uniform { from, to })
                 } else {

@@ -348,7 +348,8 @@ pub const MEASURES: &[Measure] = &[
         Some(between.packet_bytes + between.stream_bytes)
     }),
     lower(TRAFFIC, "within_bytes", "bytes within the region", Unit::BytesPerSecond, |report| {
-        let (all, between) = (report.traffic, report.traffic.between_regions?);
+        let all = report.traffic;
+        let between = report.traffic.between_regions?;
         Some(all.packet_bytes + all.stream_bytes - between.packet_bytes - between.stream_bytes)
     }),
     lower(TRAFFIC, "busiest_bytes", "bytes sent by the busiest member", Unit::BytesPerSecond, |report| {

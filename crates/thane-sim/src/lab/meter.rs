@@ -233,13 +233,17 @@ impl Meter {
     /// Discards the measurements taken while the cluster formed, but keeps tracking the members' lists.
     pub(super) fn reset(&mut self) {
         for seat in &mut self.seats {
-            (seat.packets, seat.packet_bytes, seat.stream_bytes) = (0, 0, 0);
+            seat.packets = 0;
+            seat.packet_bytes = 0;
+            seat.stream_bytes = 0;
         }
         self.doubtful.clear();
         self.wronged.clear();
         self.suspicions_of_the_living = 0;
         self.marks_of_the_living = 0;
-        (self.bytes, self.since, self.between) = (0, Sample::default(), Crossed::default());
+        self.bytes = 0;
+        self.since = Sample::default();
+        self.between = Crossed::default();
         self.logs.clear();
     }
 
@@ -249,7 +253,8 @@ impl Meter {
     pub(super) fn crashing(&mut self, member: u32, at: Time, silent: bool) {
         if self.crashes.len() < CRASHES_MAX {
             self.seats[member as usize].crash = Some(self.crashes.len());
-            let (suspected, unaware) = (None, None);
+            let suspected = None;
+            let unaware = None;
             let delays = Vec::new();
             self.crashes.push(CrashRecord {
                 member,
@@ -313,7 +318,8 @@ impl Meter {
     }
 
     fn record(&self, at: Time) -> MessageRecord {
-        let (members, reached) = (self.up as usize, vec![0; self.words].into());
+        let members = self.up as usize;
+        let reached = vec![0; self.words].into();
         MessageRecord { at, members, delays: Vec::new(), reached }
     }
 
@@ -428,7 +434,8 @@ impl Meter {
     // ---- lists ----
 
     fn lists_it(&self, by: u32, about: u32) -> bool {
-        let (word, bit) = (about as usize / 64, about % 64);
+        let word = about as usize / 64;
+        let bit = about % 64;
         self.lists
             .get(by as usize)
             .is_some_and(|list| list.get(word).is_some_and(|word| word >> bit & 1 == 1))
@@ -441,7 +448,8 @@ impl Meter {
         }
         self.lists[by as usize][about as usize / 64] ^= 1 << (about % 64);
         let is_right = self.seats[about as usize].is_up;
-        let (was, counts) = (self.counts_as_exact(by), self.seats[by as usize].is_up);
+        let was = self.counts_as_exact(by);
+        let counts = self.seats[by as usize].is_up;
         let step = |count: &mut u32| *count = if listed { *count + 1 } else { *count - 1 };
         let long_step = |count: &mut u64| *count = if listed { *count + 1 } else { *count - 1 };
         step(&mut self.seats[about as usize].listed);
@@ -473,14 +481,17 @@ impl Meter {
             self.excuse(member, now);
         }
         self.seats[index].is_up = up;
-        let (right, wrong) = (u64::from(self.seats[index].right), u64::from(self.seats[index].wrong));
+        let right = u64::from(self.seats[index].right);
+        let wrong = u64::from(self.seats[index].wrong);
         if up {
             self.up += 1;
-            (self.right, self.wrong) = (self.right + right, self.wrong + wrong);
+            self.right = self.right + right;
+            self.wrong = self.wrong + wrong;
         } else {
             self.up -= 1;
             self.seats[index].was_down = true;
-            (self.right, self.wrong) = (self.right - right, self.wrong - wrong);
+            self.right = self.right - right;
+            self.wrong = self.wrong - wrong;
         }
         if self.seats[index].listed > 0 {
             for by in 0..self.lists.len() as u32 {
@@ -490,11 +501,15 @@ impl Meter {
                 let seat = &mut self.seats[by as usize];
                 let counts = u64::from(seat.is_up);
                 if up {
-                    (seat.right, seat.wrong) = (seat.right + 1, seat.wrong - 1);
-                    (self.right, self.wrong) = (self.right + counts, self.wrong - counts);
+                    seat.right = seat.right + 1;
+                    seat.wrong = seat.wrong - 1;
+                    self.right = self.right + counts;
+                    self.wrong = self.wrong - counts;
                 } else {
-                    (seat.right, seat.wrong) = (seat.right - 1, seat.wrong + 1);
-                    (self.right, self.wrong) = (self.right - counts, self.wrong + counts);
+                    seat.right = seat.right - 1;
+                    seat.wrong = seat.wrong + 1;
+                    self.right = self.right - counts;
+                    self.wrong = self.wrong + counts;
                 }
             }
         }
@@ -505,7 +520,8 @@ impl Meter {
     /// Stops expecting recent messages to reach a member that is going down.
     fn excuse(&mut self, member: u32, now: Time) {
         let up_since = self.seats[member as usize].up_since;
-        let (word, bit) = (member as usize / 64, member % 64);
+        let word = member as usize / 64;
+        let bit = member % 64;
         for records in [&mut self.events, &mut self.messages] {
             let recent = records.iter_mut().rev().take_while(|record| now.since(record.at) < EXCUSED);
             for record in recent.filter(|record| record.at >= up_since) {
@@ -527,7 +543,8 @@ impl Meter {
             }
         }
         let seat = &mut self.seats[member as usize];
-        (seat.right, seat.wrong) = (0, 0);
+        seat.right = 0;
+        seat.wrong = 0;
     }
 
     // ---- events of the members ----

@@ -178,7 +178,8 @@ impl Play<'_> {
     fn how_far(&self, is_forming: bool) -> Progress {
         let meter = self.world.observer();
         let now = self.world.now().since(self.zero);
-        let (up, differing) = (meter.up(), meter.differing());
+        let up = meter.up();
+        let differing = meter.differing();
         Progress { is_forming, now, of: self.setup.duration, up, differing }
     }
 
@@ -201,7 +202,8 @@ impl Play<'_> {
         if now >= self.next_second {
             let sizes: Vec<u32> = self.meter().sizes().collect();
             self.sizes.extend(sizes);
-            let (total, up) = (self.meter().bytes, self.meter().up().max(1));
+            let total = self.meter().bytes;
+            let up = self.meter().up().max(1);
             let span = 1.0 + now.since(self.next_second).as_secs_f64();
             self.peak_bytes = self.peak_bytes.max((total - self.bytes_before) as f64 / up as f64 / span);
             self.bytes_before = total;
@@ -227,7 +229,8 @@ impl Play<'_> {
             let connected = self.world.network_mut().connects(HostId(by), HostId(about));
             let recently = |time: Option<Time>, span| time.is_some_and(|time| at.since(time) < span);
             let meter = self.world.observer();
-            let (seat, judge) = (&meter.seats[about as usize], &meter.seats[by as usize]);
+            let seat = &meter.seats[about as usize];
+            let judge = &meter.seats[by as usize];
             if seat.paused_until.is_some_and(|until| at < until) {
                 self.alarms.paused += 1;
             } else if !connected {
@@ -400,7 +403,8 @@ impl Play<'_> {
     fn take_away(&mut self, host: HostId, graceful: bool, crash: Crash, back: Option<Duration>) {
         let now = self.world.now();
         if graceful {
-            let (process, name) = (self.world.process(host), self.world.name(host).to_owned());
+            let process = self.world.process(host);
+            let name = self.world.name(host).to_owned();
             self.meter().show(now, process, || Observation::Dismissing { name });
             self.meter().leaving(host.0, now);
             // If the node is already leaving, that leave continues.
@@ -418,7 +422,8 @@ impl Play<'_> {
         let now = self.world.now();
         if let Some(&host) = self.pick(&Target::Count(1)).first() {
             let number = self.meter().sending(now);
-            let (name, payload) = (event_name(number), self.payload.clone());
+            let name = event_name(number);
+            let payload = self.payload.clone();
             let process = self.world.process(host);
             let sent = (name.clone(), payload.clone());
             self.meter().show(now, process, || Observation::Sending { name: sent.0, payload: sent.1.into() });
@@ -434,7 +439,8 @@ impl Play<'_> {
             let number = self.meter().publishing(now) as u64;
             let mut payload = number.to_be_bytes().to_vec();
             payload.resize(self.setup.load.message_bytes, b'.');
-            let (topic, time) = (TOPIC.to_owned(), now.since_start().as_millis() as u64);
+            let topic = TOPIC.to_owned();
+            let time = now.since_start().as_millis() as u64;
             self.ask_topics(host, TopicCommand::Publish { topic, time, payloads: vec![payload.into()] });
         }
     }

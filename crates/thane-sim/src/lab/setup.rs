@@ -217,7 +217,9 @@ impl Setup {
         if key == "scenario" {
             let given = std::mem::take(&mut self.given);
             let given_faults = std::mem::take(&mut self.given_faults);
-            let (named, read, matrices) = (Self::named(value)?, self.read, self.matrices);
+            let named = Self::named(value)?;
+            let read = self.read;
+            let matrices = self.matrices;
             return Self { read, matrices, given, given_faults, ..named }.resolved();
         }
         if FAULTS.contains(&key) {
@@ -381,7 +383,8 @@ impl Setup {
 
     fn check_fault(&self, fault: &Fault) -> Result<(), SetupError> {
         let wrong = |what: String| Err(SetupError(what));
-        let (nodes, known) = (self.nodes, self.nodes + self.joining());
+        let nodes = self.nodes;
+        let known = self.nodes + self.joining();
         match fault.target {
             _ if fault.kind.brings_hosts() => {}
             Target::Count(count) if count > nodes => {

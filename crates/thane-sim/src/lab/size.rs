@@ -28,7 +28,8 @@ impl Setup {
 
     /// Maximum number of members for which a run fits in this much memory.
     pub fn nodes_within(&self, bytes: u64) -> usize {
-        let (mut fits, mut too_many) = (0, self.nodes + self.joining() + 1);
+        let mut fits = 0;
+        let mut too_many = self.nodes + self.joining() + 1;
         while too_many - fits > 1 {
             let middle = fits.midpoint(too_many);
             if self.memory_of(middle) <= bytes as f64 { fits = middle } else { too_many = middle }
@@ -47,7 +48,8 @@ impl Setup {
 
     /// A rough lower bound on the CPU time of one run.
     pub fn work(&self) -> Duration {
-        let (nodes, seconds) = (self.nodes as f64, (self.age + self.duration).as_secs_f64());
+        let nodes = self.nodes as f64;
+        let seconds = (self.age + self.duration).as_secs_f64();
         // An interval of zero disables the activity.
         let rate = |every: Duration| if every.is_zero() { 0.0 } else { 1.0 / every.as_secs_f64() };
         let probes = rate(self.config.probe_interval) * PROBE_SECONDS;

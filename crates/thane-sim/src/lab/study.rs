@@ -98,11 +98,13 @@ impl Comparison {
             StudyDocument::of(study, format!("thane sim {arguments}").trim_end().to_owned())
         });
         let rows = MEASURES.iter().filter_map(|measure| {
-            let (a, b) = (self.a.summary(measure), self.b.summary(measure));
+            let a = self.a.summary(measure);
+            let b = self.b.summary(measure);
             if a.is_none() && b.is_none() {
                 return None;
             }
-            let (a, b) = (a.map(|it| it.median), b.map(|it| it.median));
+            let a = a.map(|it| it.median);
+            let b = b.map(|it| it.median);
             Some(RowDocument {
                 key: measure.key,
                 unit: measure.unit.word(),
@@ -144,7 +146,9 @@ impl<'a> StudyDocument<'a> {
     fn of(study: &'a Study, command: String) -> Self {
         let measures = MEASURES.iter().filter_map(|measure| {
             let Summary { median, min, max, .. } = study.summary(measure)?;
-            let (key, title, unit) = (measure.key, measure.title, measure.unit.word());
+            let key = measure.key;
+            let title = measure.title;
+            let unit = measure.unit.word();
             Some(MeasureDocument { key, title, unit, median, min, max, values: study.values(measure) })
         });
         Self {

@@ -69,8 +69,9 @@ pub fn findings(study: &Study) -> Vec<String> {
 /// The sentence about user events.
 fn of_events(ends: &[SpreadEnd]) -> Option<String> {
     let count = |wanted| ends.iter().filter(|end| **end == wanted).count() as u64;
-    let (all, missed, in_progress) =
-        (ends.len() as u64, count(SpreadEnd::Missed), count(SpreadEnd::UnderWay));
+    let all = ends.len() as u64;
+    let missed = count(SpreadEnd::Missed);
+    let in_progress = count(SpreadEnd::UnderWay);
     let number = counted(all, "user event", "user events");
     let reached = match (all, missed, in_progress) {
         (0, ..) => return None,
@@ -159,7 +160,8 @@ const WIDTH: usize = 40;
 
 /// A line for each measure that has `cells`, under a heading for each group.
 fn grouped(columns: &str, cells: impl Fn(&Measure) -> Option<String>) -> String {
-    let (mut lines, mut group) = (Vec::new(), "");
+    let mut lines = Vec::new();
+    let mut group = "";
     for measure in MEASURES {
         let Some(cells) = cells(measure) else { continue };
         if measure.group != group {
@@ -175,7 +177,8 @@ fn grouped(columns: &str, cells: impl Fn(&Measure) -> Option<String>) -> String 
 /// Formats two studies as a table of each metric's median over all seeds, and of how B compares with A.
 pub fn comparison(both: &Comparison) -> String {
     grouped(&format!("{:>13}{:>13}  B compared with A", "A", "B"), |measure| {
-        let (a, b) = (both.a.summary(measure), both.b.summary(measure));
+        let a = both.a.summary(measure);
+        let b = both.b.summary(measure);
         let show = |summary: Option<Summary>| {
             summary.map_or_else(|| "-".to_owned(), |summary| measure.unit.show(summary.median))
         };

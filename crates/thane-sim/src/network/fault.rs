@@ -135,7 +135,8 @@ impl LinkFault {
 
     /// Renumbers the fault's hosts with `map`. Returns `None` if either side becomes empty.
     pub(crate) fn with_hosts(&self, map: impl Fn(HostId) -> Option<HostId>) -> Option<Self> {
-        let (from, to) = (self.from.with_hosts(&map)?, self.to.with_hosts(&map)?);
+        let from = self.from.with_hosts(&map)?;
+        let to = self.to.with_hosts(&map)?;
         Some(Self { from, to, ..self.clone() })
     }
 

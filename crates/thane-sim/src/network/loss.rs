@@ -75,7 +75,8 @@ impl From<f64> for Loss {
 impl Bursts {
     /// The fraction of time spent in the bad state.
     fn bad_share(&self) -> f64 {
-        let (good, bad) = (self.every.as_secs_f64(), self.lasting.as_secs_f64());
+        let good = self.every.as_secs_f64();
+        let bad = self.lasting.as_secs_f64();
         if good + bad > 0.0 { bad / (good + bad) } else { 0.0 }
     }
 }
@@ -130,7 +131,10 @@ mod tests {
             between: 0.0,
         };
         let mut rng = SimRng::new(3, "test", 0);
-        let (mut now, mut weather, mut bad, mut begun) = (Time::ZERO, None, 0, 0);
+        let mut now = Time::ZERO;
+        let mut weather = None;
+        let mut bad = 0;
+        let mut begun = 0;
         let looks = 2_000_000;
         for _ in 0..looks {
             now += Duration::from_millis(10);

@@ -218,7 +218,8 @@ impl Matrix {
 
 /// Rejects truncated rows. A triangular matrix, in which each row ends at the diagonal, is allowed.
 fn check_lengths(table: &Table<'_>, shape: &Shape) -> Result<(), Error> {
-    let (first, places) = (shape.first_row, shape.columns.len());
+    let first = shape.first_row;
+    let places = shape.columns.len();
     let last = shape.columns.iter().flatten().max().map_or(0, |last| last + 1);
     let Some(short) = (first..first + places).find(|row| table.rows[*row].len() < last) else {
         return Ok(());
@@ -305,7 +306,8 @@ fn fill(cells: &mut [f32], places: usize) -> Result<(), Error> {
     let median = known[known.len() / 2];
     for row in 0..places {
         for column in 0..places {
-            let (here, there) = (row * places + column, column * places + row);
+            let here = row * places + column;
+            let there = column * places + row;
             if cells[here].is_finite() {
                 continue;
             }

@@ -310,7 +310,8 @@ impl Network {
         if !self.reaches(from, to) {
             return Fate::Cut;
         }
-        let (mut mtu, mut doubled) = (self.quality.mtu, self.quality.duplication);
+        let mut mtu = self.quality.mtu;
+        let mut doubled = self.quality.duplication;
         for (_, fault) in self.effects(from, to) {
             match fault.effect {
                 Effect::Mtu(least) => mtu = Some(mtu.map_or(least, |current| current.min(least))),
@@ -325,7 +326,8 @@ impl Network {
             return Fate::Lost { burst };
         }
         let mut after = sent + self.delay(rng, from, to);
-        let (mut held_back, mut most) = (false, Duration::ZERO);
+        let mut held_back = false;
+        let mut most = Duration::ZERO;
         let mut hold_back = |share: f64, delay: Duration, rng: &mut SimRng| {
             most = most.max(delay);
             if rng.chance(share) {

@@ -11,7 +11,8 @@ fn rng() -> SimRng {
 
 /// The fates of many packets of 100 bytes, sent every 10 ms.
 fn fates(network: &mut Network, from: HostId, to: HostId, count: usize) -> Vec<Fate> {
-    let (mut rng, mut now) = (rng(), Time::ZERO);
+    let mut rng = rng();
+    let mut now = Time::ZERO;
     (0..count)
         .map(|_| {
             now += 10 * MS;
@@ -41,10 +42,13 @@ fn partitions_cut_both_ways_and_one_way_cuts_only_one() {
 #[test]
 fn faults_come_about_as_often_as_asked() {
     let mut quality = Quality::good();
-    (quality.loss, quality.duplication, quality.reordering) = (Loss::Uniform(0.3), 0.5, 0.2);
+    quality.loss = Loss::Uniform(0.3);
+    quality.duplication = 0.5;
+    quality.reordering = 0.2;
     let mut network = Network::new(quality);
     let all = fates(&mut network, A, B, 10_000);
-    let (mut doubled, mut held) = (0, 0);
+    let mut doubled = 0;
+    let mut held = 0;
     for fate in &all {
         if let Fate::Arrives { again, held_back, .. } = fate {
             doubled += i32::from(again.is_some());
@@ -117,7 +121,9 @@ fn burst_loss_is_independent_for_each_direction() {
     assert!((9.0..12.0).contains(&length), "a 100 ms burst should lose ten packets, not {length}");
     // If both directions shared one state, their losses would coincide.
     let mut rng = rng();
-    let (mut here, mut both, mut now) = (0, 0, Time::ZERO + 3_000_000 * MS);
+    let mut here = 0;
+    let mut both = 0;
+    let mut now = Time::ZERO + 3_000_000 * MS;
     for _ in 0..100_000 {
         now += 10 * MS;
         let out = network.loses(&mut rng, now, A, B).is_some();

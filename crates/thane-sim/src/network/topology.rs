@@ -112,7 +112,8 @@ impl Zones {
 
     /// The link between two hosts' zones and its index, if one is defined. Later definitions take precedence.
     fn link(&self, from: HostId, to: HostId) -> Option<(usize, &ZoneLink)> {
-        let (from, to) = (&self.zone_of(from).name, &self.zone_of(to).name);
+        let from = &self.zone_of(from).name;
+        let to = &self.zone_of(to).name;
         let fits = |link: &ZoneLink| {
             (link.from == *from && link.to == *to) || (!link.one_way && link.from == *to && link.to == *from)
         };

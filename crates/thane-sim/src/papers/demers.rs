@@ -115,7 +115,9 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
     let mut chance: SimRng = SimRng::new(seed, "demers", 0);
     let mut sites: Vec<Site> = vec![Site::Susceptible; SITES];
     sites[0] = Site::Spreading(0);
-    let (mut sent, mut reached, mut last): (u64, u64, u32) = (0, 1, 0);
+    let mut sent: u64 = 0;
+    let mut reached: u64 = 1;
+    let mut last: u32 = 0;
     for cycle in 1.. {
         if !sites.iter().any(|site: &Site| matches!(site, Site::Spreading(_))) {
             break;
@@ -139,7 +141,8 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
             useful[from] = Some(is_news || useful[from] == Some(true));
             if sites[to] == Site::Susceptible {
                 sites[to] = Site::Spreading(0);
-                (reached, last) = (reached + 1, cycle);
+                reached = reached + 1;
+                last = cycle;
             }
         }
         for (site, useful) in sites.iter_mut().zip(useful) {

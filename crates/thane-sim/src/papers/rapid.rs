@@ -84,7 +84,8 @@ impl Scenario {
     }
 
     fn begin(self, world: &mut World<Watch>, faulty: &[HostId]) {
-        let (them, others) = (Hosts::Only(faulty.to_vec()), Hosts::AllBut(faulty.to_vec()));
+        let them = Hosts::Only(faulty.to_vec());
+        let others = Hosts::AllBut(faulty.to_vec());
         let lossy = Effect::Loss(Loss::Uniform(0.8));
         let spell = Duration::from_secs(20);
         let fault = match self {
@@ -258,7 +259,8 @@ pub fn removal(scenario: Scenario, detector: Detector, members: usize, seed: u64
             break;
         }
     }
-    let (watch, now) = (world.observer(), world.now());
+    let watch = world.observer();
+    let now = world.now();
     let stayed = watch.all_for + watch.all_since.map_or(Duration::ZERO, |at| now.since(at));
     let seconds = |at: Time| at.since(since).as_secs_f64();
     Removal {
@@ -278,7 +280,8 @@ pub fn bootstrap(detector: Detector, members: usize, seed: u64) -> (Option<f64>,
     let hosts = add_hosts(&mut world, detector, members);
     world.start(hosts[0]);
     world.run_for(Duration::from_secs(10));
-    let (since, seed_addr) = (world.now(), world.addr(hosts[0]));
+    let since = world.now();
+    let seed_addr = world.addr(hosts[0]);
     for host in &hosts[1..] {
         world.start(*host);
         world.command(*host, |node, now| node.join(now, &[seed_addr], Replay::Ignore));

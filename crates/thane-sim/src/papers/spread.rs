@@ -197,10 +197,8 @@ mod tests {
         let row = row(reference, &spreads);
         for (cell, column) in row.cells.iter().zip(["half", "90 %", "99 %", "last", "copies", "all reached"])
         {
-            let (ours, paper) = (
-                cell.ours.expect("the cell has our result"),
-                cell.paper.expect("the cell has a reference result"),
-            );
+            let ours = cell.ours.expect("the cell has our result");
+            let paper = cell.paper.expect("the cell has a reference result");
             assert!((ours / paper - 1.0).abs() <= 0.2, "{column}: {ours:.2}, reference {paper}");
         }
     }

@@ -65,7 +65,8 @@ impl Times {
     pub fn from_matrix(name: &'static str, matrix: &Matrix) -> Self {
         let places = matrix.places();
         let time = |index: usize| {
-            let (from, to) = (index / places, index % places);
+            let from = index / places;
+            let to = index % places;
             if from == to { f64::NAN } else { matrix.rtt(from, to).as_secs_f64() * 1e3 }
         };
         Self { name, places, ms: (0..places * places).map(time).collect() }
@@ -147,7 +148,8 @@ pub fn accuracy(times: &Times, rules: &VivaldiConfig, seed: u64) -> Accuracy {
 
 fn pairs(times: &Times) -> impl Iterator<Item = (usize, usize, f64)> + '_ {
     (0..times.places * times.places).filter_map(|index| {
-        let (from, to) = (index / times.places, index % times.places);
+        let from = index / times.places;
+        let to = index % times.places;
         Some((from, to, times.between(from, to)?))
     })
 }
@@ -237,7 +239,8 @@ pub fn wandering(slices: &[Times], rules: &VivaldiConfig, seed: u64) -> Wanderin
         })
         .collect();
     let mut filters = vec![vec![LatencyFilter::default(); NEIGHBOURS]; SEATTLE_DEVICES];
-    let (mut wrong, mut moved) = (Vec::new(), Vec::new());
+    let mut wrong = Vec::new();
+    let mut moved = Vec::new();
     for (number, slice) in slices.iter().enumerate() {
         let before: Vec<_> = clients.iter().map(|client| client.coordinate().clone()).collect();
         for at in 0..NEIGHBOURS {
@@ -279,7 +282,8 @@ fn unpacked(file: &[u8]) -> Vec<u16> {
 
 /// Runs all experiments.
 pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
-    let (matrices, rules) = (matrices(), rules());
+    let matrices = matrices();
+    let rules = rules();
     // Use at least three seeds, like the reference.
     let seeds = crate::sweep::seeds(options.base, options.repeats.max(3));
     let cases: Vec<_> =
@@ -399,7 +403,8 @@ mod tests {
         let run = |latency_filter| {
             wandering(&slices, &VivaldiConfig { latency_filter, ..VivaldiConfig::default() }, 7)
         };
-        let (without, with) = (run(1), run(3));
+        let without = run(1);
+        let with = run(3);
         assert!(with.drift_ms < without.drift_ms && with.error < without.error, "{without:?}, {with:?}");
     }
 }

@@ -68,7 +68,8 @@ pub struct Costs {
 /// Runs all rules with the same seeds. `done` receives the number of finished runs and the total.
 pub fn compare(question: &Question, threads: usize, done: impl Fn(usize, usize) + Sync) -> Compared {
     let rules: Vec<&dyn Rule> = [SERF].into_iter().chain(RULES).collect();
-    let (runs, interval): (usize, f64) = (question.seeds.len(), question.gossip_interval.as_secs_f64());
+    let runs: usize = question.seeds.len();
+    let interval: f64 = question.gossip_interval.as_secs_f64();
     let costs = rules.iter().enumerate().map(|(number, rule): (usize, &&dyn Rule)| {
         let done = |so_far: usize| done(number * runs + so_far, rules.len() * runs);
         let figures: Figures = measure(*rule, &question.cluster, &question.seeds, threads, done);

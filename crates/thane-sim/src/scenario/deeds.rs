@@ -105,7 +105,8 @@ impl Run<'_> {
         let params = QueryParams { request_ack: true, timeout: Some(timeout), ..QueryParams::default() };
         let query =
             self.world.command(host, |node, now| node.query(now, "who", b"is there", &params))?.ok()?;
-        let (process, now) = (self.world.process(host)?, self.world.now());
+        let process = self.world.process(host)?;
+        let now = self.world.now();
         self.world.observer_mut().see(now, process, Observation::Asked { query, until: now + within });
         Some((process, query))
     }

@@ -189,7 +189,8 @@ fn draw_plan(parameters: &Parameters, rng: &mut SimRng) -> Vec<Planned> {
     for &host in &hosts[1..] {
         add(Time::ZERO + rng.span(Duration::ZERO, spread), Action::Start(host));
     }
-    let (from, until) = (parameters.faults_from, parameters.faults_until);
+    let from = parameters.faults_from;
+    let until = parameters.faults_until;
     let span = until.since(from);
     let kinds = Kind::draw_some(rng);
     for _ in 0..rng.between(2, 6 + parameters.hosts / 2) {
@@ -271,12 +272,14 @@ fn draw_byzantine(rng: &mut SimRng) -> Byzantine {
 
 /// Generates the workload: the steps that are not faults.
 fn draw_workload(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng) -> Vec<Planned> {
-    let (from, until) = (parameters.faults_from, parameters.faults_until);
+    let from = parameters.faults_from;
+    let until = parameters.faults_until;
     let span = until.since(from);
     let mut plan = Vec::new();
     let mut add = |at: Time, action| plan.push(Planned { at, action });
     for _ in 0..rng.between(0, 12) {
-        let (at, host) = (from + rng.span(Duration::ZERO, span), one_of(hosts, rng));
+        let at = from + rng.span(Duration::ZERO, span);
+        let host = one_of(hosts, rng);
         let action = match rng.below(10) {
             0..=5 => Action::UserEvent(host),
             6 | 7 => Action::SetTags(host),
@@ -308,7 +311,8 @@ fn draw_workload(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng) ->
     // Constant churn.
     if rng.chance(0.1) {
         for _ in 0..parameters.hosts * 2 {
-            let (at, host) = (from + rng.span(Duration::ZERO, span), one_of(hosts, rng));
+            let at = from + rng.span(Duration::ZERO, span);
+            let host = one_of(hosts, rng);
             let crash = if rng.chance(0.5) { Crash::Process } else { Crash::Machine };
             let again = if rng.chance(0.5) { Action::Start(host) } else { Action::Restart(host) };
             add(at, Action::Crash(host, crash));
@@ -440,7 +444,8 @@ fn draw_link_fault(kind: Kind, hosts: &[HostId], host: HostId, rng: &mut SimRng)
             // Hosts on neither side can reach both sides.
             let bridges = rng.between(1, 2.min(hosts.len() - 2));
             let bridging: Vec<HostId> = (0..bridges).map(|_| one_of(hosts, rng)).collect();
-            let (mut left, mut right) = (Vec::new(), Vec::new());
+            let mut left = Vec::new();
+            let mut right = Vec::new();
             for host in hosts.iter().filter(|host| !bridging.contains(host)) {
                 if rng.chance(0.5) { left.push(*host) } else { right.push(*host) }
             }

@@ -339,7 +339,8 @@ impl<'a> Run<'a> {
                 return vec![format!("{name} is about to leave")];
             }
             let view: Vec<Member> = node.members().filter(|member| !self.was_made_up(member)).collect();
-            let (at, life) = (self.world.now(), self.programs[&host].process);
+            let at = self.world.now();
+            let life = self.programs[&host].process;
             truth.insert(name.clone(), Truth::Runs(life, node.local()));
             views.insert(name, self.world.observer_mut().through_tamper(at, life, view));
         }
@@ -372,7 +373,8 @@ impl<'a> Run<'a> {
                             || member.status == Status::Failed && self.recognizes(a, *b)
                     };
                     if let Some(b) = b.filter(where_it_is).filter(is_tried) {
-                        let (keep, lose) = (part[&a], part[&b]);
+                        let keep = part[&a];
+                        let lose = part[&b];
                         part.values_mut().filter(|label| **label == lose).for_each(|label| *label = keep);
                     }
                 }
@@ -480,7 +482,8 @@ impl<'a> Run<'a> {
             if alone && let Some(program) = self.programs.get_mut(&host) {
                 // There is no member to join, so this process starts a new cluster. It keeps its event clock
                 // even after a leave, so it will ignore early events from members whose clocks start at zero.
-                (program.joining, program.listens_from) = (Joining::Done, program.dealt_with);
+                program.joining = Joining::Done;
+                program.listens_from = program.dealt_with;
                 continue;
             }
             self.join(host, &to);
@@ -594,7 +597,8 @@ impl<'a> Run<'a> {
     /// Notifies the checkers that one member is about to announce that another has left.
     fn dismissing(&mut self, by: HostId, target: HostId) {
         if let Some(process) = self.world.process(by) {
-            let (now, name) = (self.world.now(), self.world.name(target).to_owned());
+            let now = self.world.now();
+            let name = self.world.name(target).to_owned();
             self.world.observer_mut().see(now, process, Observation::Dismissing { name });
         }
     }

@@ -63,7 +63,8 @@ fn a_member_that_starts_a_new_cluster_ignores_older_events() {
         has_key: true,
         lies: vec![Lie::Replayed],
     };
-    let (first, second) = (HostId(0), HostId(1));
+    let first = HostId(0);
+    let second = HostId(1);
     let mut met_by_replay = scenario(
         2,
         [
@@ -80,8 +81,10 @@ fn a_member_that_starts_a_new_cluster_ignores_older_events() {
         ],
     );
     let parameters = &mut met_by_replay.parameters;
-    (parameters.seed, parameters.profile) = (454_541_307_579, Profile::Lan);
-    (parameters.faults_from, parameters.faults_until) = (at(0), at(55_262));
+    parameters.seed = 454_541_307_579;
+    parameters.profile = Profile::Lan;
+    parameters.faults_from = at(0);
+    parameters.faults_until = at(55_262);
     let report = met_by_replay.run().unwrap_or_else(|failure| panic!("{failure}"));
     assert_eq!((report.tally.leaves, report.operator_joins), (2, 0), "the members meet without a join");
 }

@@ -72,7 +72,8 @@ impl Run<'_> {
     /// Publishes a message, first creating the topic if this member does not have it. Every member uses the same
     /// definition.
     pub(super) fn publish(&mut self, host: HostId) {
-        let (order, token): (Order, Token) = (self.scenario.order(), self.scenario.token());
+        let order: Order = self.scenario.order();
+        let token: Token = self.scenario.token();
         let settings: Words =
             [("order".to_owned(), order.to_string()), ("token".to_owned(), token.to_string())].into();
         self.ask_topics(host, TopicCommand::Create { name: TOPIC.to_owned(), settings });

@@ -17,7 +17,8 @@ fn number(name: &str) -> Option<u64> {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn members_believe_the_same_whether_or_not_they_share_their_lists() {
-    let (base, count) = (number("THANE_SIM_BASE").unwrap_or(1), number("THANE_SIM_SEEDS").unwrap_or(2));
+    let base = number("THANE_SIM_BASE").unwrap_or(1);
+    let count = number("THANE_SIM_SEEDS").unwrap_or(2);
     for seed in seeds(base, count as usize) {
         let scenario: Scenario = Scenario::draw_for(seed, HOSTS);
         for shares in [true, false] {

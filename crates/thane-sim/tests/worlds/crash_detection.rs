@@ -99,7 +99,8 @@ fn medians(
         times[times.len() / 2]
     };
     let (first, last) = (0..seeds).map(|seed| crash(seed, nodes, how, rules)).unzip();
-    let (first, last) = (median(first), median(last));
+    let first = median(first);
+    let last = median(last);
     println!("{nodes} nodes, {how:?}, {seeds} seeds: first after {first:?}, last after {last:?}");
     (first, last)
 }
@@ -181,9 +182,11 @@ fn false_alarms(seed: u64, loss: f64, rules: Detector) -> (usize, usize) {
     while world.now() < end {
         match draw(10) {
             0 => {
-                let (host, span) = (all[draw(NODES as u64) as usize], ms(1_000 + draw(7_000)));
+                let host = all[draw(NODES as u64) as usize];
+                let span = ms(1_000 + draw(7_000));
                 world.pause(host, span);
-                let (name, until) = (world.name(host).to_owned(), world.now() + span);
+                let name = world.name(host).to_owned();
+                let until = world.now() + span;
                 let paused = &mut world.observer_mut().paused;
                 paused.entry(name).and_modify(|known| *known = until.max(*known)).or_insert(until);
             }

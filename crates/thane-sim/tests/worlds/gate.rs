@@ -84,7 +84,8 @@ fn role_of(world: &World, member: HostId, at: HostId) -> Option<String> {
 fn a_state_exchange_overtakes_queued_packets() {
     for (block, arrives) in [(MS(4_000), "in time"), (MS(14_000), "after the initiator has given up")] {
         let (mut world, hosts) = cluster(5);
-        let (blocked, other) = (hosts[4], hosts[1]);
+        let blocked = hosts[4];
+        let other = hosts[1];
         // Only the packet already read is processed, and it arrived before the update.
         world.set_catch_up(blocked, MS(100_000));
         world.block(blocked, block);

@@ -148,7 +148,8 @@ fn a_cluster_that_starts_is_followed_from_the_first_member_on() {
     ] {
         let report = run(setup, 10);
         let start = report.start.unwrap();
-        let (last, complete) = (start.last.unwrap(), start.complete.unwrap());
+        let last = start.last.unwrap();
+        let complete = start.complete.unwrap();
         // The last member cannot know all its peers at the instant that it starts.
         assert!(starts.contains(&last) && last < complete && complete < 60.0, "{setup}: {start:?}");
         assert!(report.formed_before.is_none() && report.view_sizes > 1 && report.views_wrong_at_end == 0);
@@ -172,7 +173,8 @@ fn the_same_seed_gives_the_same_run_on_any_number_of_threads() {
     let setup = Setup::parse("nodes=15, loss=5%, events=1, fault=crash 2 at 5s, duration=30s").unwrap();
     let several =
         |threads| study(&setup, &[1, 2, 3], NonZeroUsize::new(threads).unwrap(), &|_, _| true).unwrap();
-    let (one, three) = (several(1), several(3));
+    let one = several(1);
+    let three = several(3);
     assert_eq!(one.reports, three.reports);
     assert_eq!(one.seeds(), [1, 2, 3]);
     assert_ne!(one.reports[0].trace, one.reports[1].trace);
@@ -405,7 +407,8 @@ fn clock_drift_affects_the_traffic_of_a_member() {
     // Coordinate updates cause traffic. Without them, only the clocks make a difference.
     let packets =
         |setup: &str| run(&format!("nodes=10, coordinates=false, duration=5m, {setup}"), 19).traffic;
-    let (right, wrong) = (packets("loss=0"), packets("clock_drift=50%"));
+    let right = packets("loss=0");
+    let wrong = packets("clock_drift=50%");
     let spread =
         |traffic: lab::Traffic| traffic.busiest_bytes / (traffic.packet_bytes + traffic.stream_bytes);
     // A member with a fast clock sends more than the others.
@@ -421,7 +424,8 @@ fn user_events_are_sent_to_the_end_at_the_rate_that_was_asked_for() {
     let bytes = |from: f64, to: f64| -> u64 {
         samples.iter().filter(|sample| sample.at > from && sample.at <= to).map(|it| it.packet_bytes).sum()
     };
-    let (early, late) = (bytes(1.0, 3.0) as f64, bytes(6.0, 8.0) as f64);
+    let early = bytes(1.0, 3.0) as f64;
+    let late = bytes(6.0, 8.0) as f64;
     assert!(late > 0.8 * early, "{early} bytes at first, {late} in the end");
 }
 
@@ -520,7 +524,8 @@ fn memory_estimates_grow_quadratically_with_cluster_size() {
     assert!((7.5e9..9.0e9).contains(&(large.memory_bytes() as f64)), "{}", large.memory_bytes());
     let fitting = large.nodes_within(large.memory_bytes() / 4);
     assert!((4800..=5000).contains(&fitting), "{fitting}");
-    let (idle, busy) = ("nodes=1000, duration=10m", "nodes=1000, duration=10m, events=10");
+    let idle = "nodes=1000, duration=10m";
+    let busy = "nodes=1000, duration=10m, events=10";
     let work = |setup: &str| Setup::parse(setup).unwrap().work().as_secs_f64();
     assert!(
         (1.0..30.0).contains(&work(idle)) && work(busy) > 10.0 * work(idle),
@@ -633,8 +638,8 @@ fn the_page_is_self_contained_and_shows_the_measurements() {
         }
         assert!(!data["lanes"][0]["lanes"].as_array().unwrap().is_empty());
         for tag in ["div", "table", "section", "figure", "details", "ul"] {
-            let (open, close) =
-                (page.matches(&format!("<{tag}")).count(), page.matches(&format!("</{tag}>")).count());
+            let open = page.matches(&format!("<{tag}")).count();
+            let close = page.matches(&format!("</{tag}>")).count();
             // The script's strings contain some of these tags, also in pairs.
             assert_eq!(open, close, "{tag}");
         }

@@ -49,7 +49,8 @@ impl Saboteur for Tap {
                 *tap.written.entry(host).or_default() += bytes.len();
                 let before = tap.burst.filter(|(then, writer, _)| (*then, *writer) == (at, host));
                 let burst = before.map_or(0, |(.., bytes)| bytes) + bytes.len();
-                (tap.burst, tap.burst_max) = (Some((at, host, burst)), tap.burst_max.max(burst));
+                tap.burst = Some((at, host, burst));
+                tap.burst_max = tap.burst_max.max(burst);
                 let is_greeting =
                     bytes[5..].starts_with(&[cells::NUMBER, 1, 0xa0]) && bytes.get(15) == Some(&3);
                 if is_greeting && tap.older.contains(&host) {
@@ -100,7 +101,9 @@ impl Lab {
         for host in fleet.world.hosts() {
             fleet.world.sabotage(host, tap.clone());
         }
-        let (caller, ended, executed) = (HostId::numbered(members - 1), BTreeMap::new(), BTreeMap::new());
+        let caller = HostId::numbered(members - 1);
+        let ended = BTreeMap::new();
+        let executed = BTreeMap::new();
         Self { fleet, tap, caller, calls: 0, ended, executed, blocked: BTreeSet::new() }
     }
 
@@ -132,7 +135,8 @@ impl Lab {
 
     fn start(&mut self, kind: Kind, service: u8, size: usize) -> u64 {
         self.calls += 1;
-        let (id, retry_for) = (self.calls, 30 * SECOND * u32::from(kind == Kind::Event));
+        let id = self.calls;
+        let retry_for = 30 * SECOND * u32::from(kind == Kind::Event);
         let request =
             Request { cell: "cell-2".into(), service, body: format!("{id} {size}").into(), retry_for };
         let command = match kind {
@@ -191,7 +195,8 @@ impl Lab {
 
     /// Makes a small call that must succeed, and returns its duration.
     fn time(&mut self, kind: Kind) -> Duration {
-        let (begun, id) = (self.fleet.world.now(), self.start(kind, LOOKUP, 100));
+        let begun = self.fleet.world.now();
+        let id = self.start(kind, LOOKUP, 100);
         assert_eq!(self.finish(id), Ok(pattern(100)));
         self.ended[&id].0.since(begun)
     }
@@ -216,7 +221,8 @@ fn a_lookup_takes_one_round_trip_of_up_to_three_seconds() {
     for (millis, configure) in
         [(200, with_gateways as fn(&mut _, _)), (1200, |_, _| ()), (2880, with_gateways)]
     {
-        let (mut lab, added) = (Lab::new(1, 3, configure), Duration::from_millis(millis));
+        let mut lab = Lab::new(1, 3, configure);
+        let added = Duration::from_millis(millis);
         lab.afflict(Effect::Delay(Latency::Constant(added / 2)));
         lab.time(Kind::Read);
         // The fleet's own round trips add up to 120 ms.
@@ -276,9 +282,11 @@ fn ten_thousand_blocking_queries_through_a_gateway_delay_no_other_call() {
 
 #[test]
 fn a_large_response_streams_in_small_bursts_and_lets_other_calls_pass() {
-    let (mut lab, size) = (Lab::new(1, 2, with_gateways), 12 << 20);
+    let mut lab = Lab::new(1, 2, with_gateways);
+    let size = 12 << 20;
     lab.time(Kind::Read);
-    let (alone, large) = (lab.time(Kind::Read), lab.start(Kind::Write, LOOKUP, size));
+    let alone = lab.time(Kind::Read);
+    let large = lab.start(Kind::Write, LOOKUP, size);
     lab.run_for(alone);
     assert!(lab.time(Kind::Read) < alone * 3 && !lab.ended.contains_key(&large));
     assert!(lab.finish(large) == Ok(pattern(size)));
@@ -287,7 +295,8 @@ fn a_large_response_streams_in_small_bursts_and_lets_other_calls_pass() {
 
 #[test]
 fn a_gateway_fetches_no_more_than_its_member_takes() {
-    let (mut lab, size) = (Lab::new(1, 3, with_gateways), 12 << 20);
+    let mut lab = Lab::new(1, 3, with_gateways);
+    let size = 12 << 20;
     // The auditor permits suspicions only in a cell that has had a failure.
     lab.fleet.world.crash(HostId::numbered(1), Crash::Process);
     let large = lab.start(Kind::Write, BLOCK, 0);
@@ -450,11 +459,13 @@ fn an_error_tells_a_wrong_key_from_a_closed_port() {
 fn a_contact_closes_idle_links_to_make_room() {
     let mut fleet = Fleet::new(1, Shape { cells: 420, members: 1 }, |_, _| ());
     fleet.start_warm(|_| ());
-    let (tap, contact) = (Tap(Arc::default()), HostId::numbered(1));
+    let tap = Tap(Arc::default());
+    let contact = HostId::numbered(1);
     for host in fleet.world.hosts() {
         fleet.world.sabotage(host, tap.clone());
     }
-    let (ended, executed) = (BTreeMap::new(), BTreeMap::new());
+    let ended = BTreeMap::new();
+    let executed = BTreeMap::new();
     let mut lab = Lab { fleet, tap, caller: contact, calls: 0, ended, executed, blocked: BTreeSet::new() };
     let callers: Vec<_> = lab.fleet.world.hosts().filter(|host| *host != contact).collect();
     for batch in callers.chunks(50).chain(callers.chunks(50)) {

@@ -59,7 +59,8 @@ fn cluster(seed: u64) -> (World, Vec<HostId>) {
 
 /// Whether all running members list the member as alive at its current address.
 fn is_found(world: &World, moved: HostId) -> bool {
-    let (name, at) = (world.name(moved), world.addr(moved));
+    let name = world.name(moved);
+    let at = world.addr(moved);
     world.hosts().filter_map(|host| world.node(host)).all(|node| {
         node.member(name).is_some_and(|member| member.status == Status::Alive && member.addr == at)
     })

@@ -26,7 +26,8 @@ fn updates_cross_regions_in_fewer_copies_and_spread_as_fast() {
     for seed in SEEDS {
         let [without, with] = [false, true].map(|near_first| run(&setup(text, near_first), seed));
         let of = |key: &str| (measured(&without, key), measured(&with, key));
-        let ((bytes, bytes_near), (last, last_near)) = (of("between_bytes"), of("event_all"));
+        let (bytes, bytes_near) = of("between_bytes");
+        let (last, last_near) = of("event_all");
         println!(
             "seed {seed}: {bytes:.0} and {bytes_near:.0} bytes per second, last after {last:.3} and \
              {last_near:.3} s"

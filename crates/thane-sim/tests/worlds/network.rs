@@ -195,9 +195,12 @@ fn a_one_way_cut_between_two_harms_nobody_because_others_relay() {
 #[test]
 fn user_events_and_tags_reach_everybody_once_over_a_bad_network() {
     let mut quality = Quality::good();
-    (quality.loss, quality.duplication, quality.reordering) = (Loss::Uniform(0.2), 0.2, 0.3);
+    quality.loss = Loss::Uniform(0.2);
+    quality.duplication = 0.2;
+    quality.reordering = 0.3;
     quality.reordering_delay = Duration::from_millis(300);
-    (quality.stream_breaks, quality.stream_splits) = (0.1, 0.9);
+    quality.stream_breaks = 0.1;
+    quality.stream_splits = 0.9;
     let (mut world, hosts) = cluster(10, 6, Quality::good());
     world.network_mut().quality = quality;
     for number in 0..5_u8 {
@@ -235,7 +238,9 @@ fn user_events_and_tags_reach_everybody_once_over_a_bad_network() {
 #[test]
 fn dialing_a_closed_port_is_refused_and_dialing_a_dead_machine_times_out() {
     let mut world = World::observed(11, Quality::good(), Diary::default());
-    let (a, b, c) = (world.add_lan_host("a"), world.add_lan_host("b"), world.add_lan_host("c"));
+    let a = world.add_lan_host("a");
+    let b = world.add_lan_host("b");
+    let c = world.add_lan_host("c");
     world.start(a);
     world.crash(c, Crash::Machine);
     let to = [world.addr(b), world.addr(c)];
@@ -248,7 +253,8 @@ fn dialing_a_closed_port_is_refused_and_dialing_a_dead_machine_times_out() {
 fn the_same_seed_gives_the_same_run_and_another_seed_another() {
     let run = |seed| {
         let mut quality = Quality::good();
-        (quality.loss, quality.duplication) = (Loss::Uniform(0.1), 0.1);
+        quality.loss = Loss::Uniform(0.1);
+        quality.duplication = 0.1;
         let (mut world, hosts) = cluster(seed, 5, quality);
         world.crash(hosts[1], Crash::Machine);
         world.run_for(60 * SECOND);

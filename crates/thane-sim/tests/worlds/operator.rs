@@ -62,7 +62,8 @@ fn rows_of(kept: &[Kept]) -> Rows {
 
 impl Cluster {
     fn new(seed: u64, quality: Quality, size: usize, bug: Option<Bug>) -> Self {
-        let (world, key) = (World::new(seed, quality), SigningKey::from_seed(&[1; 32]).unwrap());
+        let world = World::new(seed, quality);
+        let key = SigningKey::from_seed(&[1; 32]).unwrap();
         let mut cluster = Self { world, members: Vec::new(), key, expected: BTreeMap::new(), bug };
         for _ in 0..size {
             cluster.add(None);
@@ -81,7 +82,8 @@ impl Cluster {
         config.abilities = config.abilities | Capabilities::layer(NUMBER);
         config.cell = cell.map(|name| thane_core::cells::Cell::assign(name, &config.name).unwrap());
         let host = self.world.add_host(config);
-        let (process, bug) = (Arc::<Mutex<(View, Rows)>>::default(), self.bug);
+        let process = Arc::<Mutex<(View, Rows)>>::default();
+        let bug = self.bug;
         self.members.push(Member { host, process: Arc::clone(&process), revoked: BTreeMap::new() });
         self.world.set_layers(host, move |kept| {
             let mut layer = Operator::default();
@@ -171,7 +173,8 @@ impl Cluster {
     }
 
     fn check(&mut self, at: usize) {
-        let (now, (_, records)) = (self.world.now(), self.view(at).keys_and_records());
+        let now = self.world.now();
+        let (_, records) = self.view(at).keys_and_records();
         assert!(records.iter().all(|record| record.id() != "forged"), "n{at} accepted a forged record");
         let revoked: BTreeSet<_> =
             records.iter().filter(|record| record.is_revocation()).map(Record::id).collect();
@@ -216,9 +219,11 @@ fn lossy() -> Quality {
 /// Runs a random sequence of changes and faults, and then demands convergence.
 fn survive_faults(seed: u64, bug: Option<Bug>) {
     const SIZE: usize = 5;
-    let (mut cluster, mut rng) = (Cluster::new(seed, lossy(), SIZE, bug), SimRng::new(seed, "operator", 0));
+    let mut cluster = Cluster::new(seed, lossy(), SIZE, bug);
+    let mut rng = SimRng::new(seed, "operator", 0);
     for _ in 0..50 {
-        let (at, token) = (rng.below(SIZE), format!("token-{}", rng.below(4)));
+        let at = rng.below(SIZE);
+        let token = format!("token-{}", rng.below(4));
         let size = if rng.chance(0.3) { LARGE } else { 20 };
         match rng.below(10) {
             _ if !cluster.is_up(at) => cluster.start(at),

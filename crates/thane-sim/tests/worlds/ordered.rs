@@ -174,7 +174,8 @@ fn all_members_deliver_messages_in_the_decided_order() {
         for _ in 0..30 {
             // Sometimes the leader dies after the commit, before it has spread the messages.
             let leader: Option<usize> = Some(rng.below(VOTERS)).filter(|_| rng.chance(0.9));
-            let (at, messages): (usize, usize) = (rng.below(MEMBERS), rng.between(1, 5));
+            let at: usize = rng.below(MEMBERS);
+            let messages: usize = rng.between(1, 5);
             let bytes: usize = if rng.chance(0.2) { 20_000 } else { 10 };
             cluster.publish(at, messages, bytes, leader);
             cluster.world.run_for(Duration::from_millis(rng.below(200) as u64));
@@ -209,7 +210,8 @@ fn a_large_message_that_is_sent_early_is_sent_only_once() {
         assert!(cluster.told().values().all(|heard: &Vec<Heard>| heard.len() == 5));
         each
     };
-    let (committed, optimistic): (u64, u64) = (sent("committed"), sent("optimistic"));
+    let committed: u64 = sent("committed");
+    let optimistic: u64 = sent("optimistic");
     // Voters get the payload from each other. Resending it to members that got it in advance would double the traffic.
     assert!(committed < 11 * 200_000 && optimistic < 14 * 200_000, "{committed} {optimistic}");
 }

@@ -57,7 +57,8 @@ impl Divided {
     }
 
     fn until(&mut self, within: Duration, condition: impl Fn(&Self) -> bool) -> bool {
-        let (step, end) = (Duration::from_secs(10), self.world.now() + within);
+        let step = Duration::from_secs(10);
+        let end = self.world.now() + within;
         while !condition(self) {
             if self.world.now() >= end {
                 return false;

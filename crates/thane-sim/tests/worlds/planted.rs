@@ -363,7 +363,8 @@ fn a_key_that_stays_in_one_ring_is_found() {
                 name: "_serf_install-key",
                 payload: Some(&payload),
             };
-            let (mut message, mut framed) = (Vec::new(), Vec::new());
+            let mut message = Vec::new();
+            let mut framed = Vec::new();
             SerfMessage::Query(query).encode(&mut message);
             encode_user(&message, &mut framed);
             forge(node, now, 0, &framed);

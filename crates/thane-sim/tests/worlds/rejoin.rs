@@ -141,7 +141,9 @@ impl Run {
             run.follows_from.insert(run.world.process(host).unwrap(), run.world.now());
         }
         let quality = &mut run.world.network_mut().quality;
-        (quality.loss, quality.duplication, quality.reordering) = (Loss::Uniform(0.05), 0.05, 0.3);
+        quality.loss = Loss::Uniform(0.05);
+        quality.duplication = 0.05;
+        quality.reordering = 0.3;
         quality.reordering_delay = Duration::from_millis(400);
         quality.stream_breaks = 0.02;
         run
@@ -254,7 +256,8 @@ impl Run {
         let restored = self.world.observer_mut().disks.get_mut(&host).map(|disk| {
             let found = SnapshotLog::replay(&disk.file, false);
             disk.file.truncate(found.whole_bytes);
-            (disk.log, disk.lengths) = (found.log, Vec::new());
+            disk.log = found.log;
+            disk.lengths = Vec::new();
             let restored = disk.log.restored(&name);
             if as_serf { as_serf_would(restored) } else { restored }
         });
@@ -345,7 +348,9 @@ fn all_alive(world: &World<Watch>) -> bool {
 /// Runs the story with many seeds, and returns the violations.
 fn faults_of(story: Story, seeds: std::ops::Range<u64>) -> Vec<String> {
     let mut wrong = Vec::new();
-    let (mut sent, mut crashes, mut starts) = (0, 0, 0);
+    let mut sent = 0;
+    let mut crashes = 0;
+    let mut starts = 0;
     for seed in seeds {
         let mut run = Run::begin(seed, story);
         run.play(240 * SECOND);

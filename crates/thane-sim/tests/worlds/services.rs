@@ -523,7 +523,8 @@ fn flap(plant: fn(&mut Services)) -> u64 {
 fn a_check_that_flaps_floods_nobody() {
     // A budget per member and second, for 10 members and 100 seconds.
     let most = 2500 * 10 * 100;
-    let (found, planted) = (flap(|_| {}), flap(Services::publish_everything));
+    let found = flap(|_| {});
+    let planted = flap(Services::publish_everything);
     assert!(
         found < most && planted > most,
         "{found} bytes with pacing, {planted} without; the budget is {most}"

@@ -35,7 +35,8 @@ fn half_of_a_cluster_fails_an_unsteady_member_and_all_agree_once_it_is_well() {
         world.start_as_cluster(&hosts);
         world.run_for(SECOND * 5);
         let unsteady = hosts[number];
-        let (it, others) = (Hosts::Only(vec![unsteady]), Hosts::AllBut(vec![unsteady]));
+        let it = Hosts::Only(vec![unsteady]);
+        let others = Hosts::AllBut(vec![unsteady]);
         let lossy = Effect::Loss(Loss::Uniform(0.8));
         let fault = world.begin_fault(LinkFault { both_ways: true, ..LinkFault::between(it, others, lossy) });
         let well: Vec<HostId> = hosts.iter().copied().filter(|host| *host != unsteady).collect();

@@ -68,7 +68,8 @@ fn topics_keep_working_on_a_full_disk_and_are_persisted_afterwards() {
         cluster.world.break_disk(cluster.hosts[1], DiskFault::Full, Duration::from_secs(15));
         publish(&mut cluster, &mut readers);
         assert!(readers[1].told.len() >= 38, "seed {seed}: {} messages delivered", readers[1].told.len());
-        let (topic, payloads) = ("new".to_owned(), vec!["here".into()]);
+        let topic = "new".to_owned();
+        let payloads = vec!["here".into()];
         cluster.ask(1, TopicCommand::Create { name: topic.clone(), settings: Words::new() }).unwrap();
         cluster.ask(1, TopicCommand::Publish { topic: topic.clone(), time: 1, payloads }).unwrap();
         let read = TopicCommand::Read { topic, from: StartAt::Oldest, count: 9, bytes: 999 };
@@ -108,7 +109,8 @@ fn a_late_joiner_gets_the_history_and_fetches_large_messages_once() {
     assert!((6.0..7.5).contains(&copies), "{copies} copies to 6 members");
     cluster.start(7);
     cluster.world.run_for(Duration::from_secs(30));
-    let (told, before) = (cluster.told(7), cluster.told(0));
+    let told = cluster.told(7);
+    let before = cluster.told(0);
     assert_eq!(ids(&told).len(), 30);
     assert!(told.iter().all(|item: &Delivery| before.contains(item)), "history begins without a gap");
 }

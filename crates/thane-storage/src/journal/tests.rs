@@ -87,14 +87,16 @@ fn rows(journal: &mut Journal) -> Vec<(u64, usize)> {
 fn later_commits_are_durable_while_a_background_commit_runs() {
     let scratch = Scratch::new("background");
     let mut journal = scratch.open().unwrap();
-    let (gate, (done, result)) = (Arc::new(Barrier::new(2)), mpsc::channel());
+    let gate = Arc::new(Barrier::new(2));
+    let (done, result) = mpsc::channel();
     let inside = Arc::clone(&gate);
     let put = |row: u64, bytes| {
-        let (apply, record) =
-            (Arc::clone(&journal.shared.checkpoint), [&row.to_le_bytes()[..], &vec![1; bytes]].concat());
+        let apply = Arc::clone(&journal.shared.checkpoint);
+        let record = [&row.to_le_bytes()[..], &vec![1; bytes]].concat();
         move |transaction: &WriteTransaction| apply(transaction, &[&record])
     };
-    let (first, second) = (put(1, 2 * HALF), put(2, 3 * HALF));
+    let first = put(1, 2 * HALF);
+    let second = put(2, 3 * HALF);
     let slow = move |transaction: &WriteTransaction| {
         inside.wait();
         inside.wait();
@@ -120,7 +122,8 @@ fn later_commits_are_durable_while_a_background_commit_runs() {
 
 #[test]
 fn a_delayed_checkpoint_loses_nothing_and_never_holds_up_commits() {
-    let (scratch, crashed) = (Scratch::new("delayed"), Scratch::new("delayed-crashed"));
+    let scratch = Scratch::new("delayed");
+    let crashed = Scratch::new("delayed-crashed");
     let mut journal = scratch.open().unwrap();
     journal.delay_checkpoints(Duration::from_secs(24 * 3600));
     let expected = |count: u64| (0..count).map(|row| (row, 10)).collect::<Vec<_>>();

@@ -29,7 +29,8 @@ type StoredTokens = BTreeMap<String, String>;
 impl Translation<'_> {
     /// Returns whether the agent must enforce ACLs, and reports a problem if there is no way to know.
     pub(super) fn has_acls(&mut self) -> Result<bool, InvalidInput> {
-        let (source, options) = (self.source, self.options);
+        let source = self.source;
+        let options = self.options;
         let is_enabled = source.bool("acl.enabled")?.unwrap_or_else(|| source.is_on("acl_datacenter"));
         if is_enabled || options.acl == Some(true) {
             return Ok(true);

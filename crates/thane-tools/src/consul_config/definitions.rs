@@ -27,10 +27,13 @@ const PRIVILEGED: [&str; 2] = ["sudo", "docker"];
 impl Translation<'_> {
     /// Returns the file with the services and checks of all of Consul's files, unless there are none.
     pub(super) fn definitions(&mut self) -> Result<Option<OutputFile>, InvalidInput> {
-        let (mut services, mut checks, mut specs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut services = Vec::new();
+        let mut checks = Vec::new();
+        let mut specs = Vec::new();
         let mut access = Access::Shared;
         for file in &self.source.files {
-            let (mut own_services, mut own_checks) = (Vec::new(), Vec::new());
+            let mut own_services = Vec::new();
+            let mut own_checks = Vec::new();
             for entry in &file.definitions {
                 for tree in elements(&entry.tree) {
                     if entry.name.starts_with("service") {
@@ -109,7 +112,8 @@ impl Translation<'_> {
     /// Rewrites a check. Returns `None` if Thane has no check of its type.
     fn check(&mut self, file: &File, mut tree: Tree) -> Option<Tree> {
         let Value::Map(entries) = &mut tree.value else { return Some(tree) };
-        let (at, place) = (tree.at, file.place(tree.at));
+        let at = tree.at;
+        let place = file.place(tree.at);
         let name =
             format!("check {}", text(entries, "id").or(text(entries, "name")).unwrap_or("without a name"));
         for key in ["alias_node", "os_service"] {

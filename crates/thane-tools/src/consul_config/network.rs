@@ -30,7 +30,8 @@ pub(super) struct Http {
 
 impl Translation<'_> {
     pub(super) fn gossip(&mut self) -> Result<(), InvalidInput> {
-        let (source, options) = (self.source, self.options);
+        let source = self.source;
+        let options = self.options;
         let consuls_port = self.port("ports.serf_lan", Some(GOSSIP_PORT))?;
         let port = options.gossip_port.or(consuls_port).unwrap_or(GOSSIP_PORT);
         if Some(port) == consuls_port {

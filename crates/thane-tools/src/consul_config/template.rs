@@ -30,7 +30,8 @@ enum Selection<'a> {
 /// # Errors
 /// If one of the templates cannot be translated.
 pub(super) fn hosts(text: &str) -> Result<Vec<String>, TemplateError> {
-    let (mut hosts, mut rest) = (Vec::new(), text.trim());
+    let mut hosts = Vec::new();
+    let mut rest = text.trim();
     while !rest.is_empty() {
         let (host, after) = if let Some(opened) = rest.strip_prefix("{{") {
             let (pipeline, after) = opened.split_once("}}").ok_or(TemplateError::Unknown)?;

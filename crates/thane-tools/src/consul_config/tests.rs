@@ -175,7 +175,8 @@ fn nothing_is_lost_silently() {
         }),
     ];
     for (settings, problem, supply) in rows {
-        let (text, mut options) = (format!("{SERVER}{settings}"), without_acls());
+        let text = format!("{SERVER}{settings}");
+        let mut options = without_acls();
         let problems = hcl(&text, &options).report.problems;
         assert!(matches!(&problems[..], [only] if only.contains(problem)), "{settings}: {problems:?}");
         supply(&mut options);
@@ -186,8 +187,10 @@ fn nothing_is_lost_silently() {
 #[test]
 fn a_join_token_replaces_agent_certificates_and_the_gossip_key() {
     let text = format!("{SERVER}encrypt = \"{KEY}\"\nverify_incoming_rpc = true\nverify_outgoing = true");
-    let (directory, operator) = (TestDirectory::new("join-token"), OperatorKey::generate().unwrap());
-    let (token_file, public_key) = (directory.path("token"), operator.public_key().to_string());
+    let directory = TestDirectory::new("join-token");
+    let operator = OperatorKey::generate().unwrap();
+    let token_file = directory.path("token");
+    let public_key = operator.public_key().to_string();
     let write_token = |names| {
         let token = operator.join_token(&Grant::new(names, Role::Voter).unwrap(), SystemTime::now());
         fs::write(&token_file, token.unwrap().to_secret_text()).unwrap();

@@ -105,7 +105,8 @@ fn send_event(stage: &mut Stage<'_>) -> Result<(), Failure> {
 fn find_databases(stage: &mut Stage<'_>) -> Result<usize, Failure> {
     let tags = Some([("role".to_owned(), "db".to_owned())].into());
     let request = Request::MembersFiltered { tags, status: String::new(), name: String::new() };
-    let (mut lines, mut found) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut found = 0;
     let asked =
         stage.clients[0].ask_cells(&request, |cell, answer| match answer.map(|it| it.response.body) {
             Ok(Some(ResponseBody::Members(members))) => {
@@ -122,7 +123,8 @@ fn find_databases(stage: &mut Stage<'_>) -> Result<usize, Failure> {
 }
 
 fn share_key(stage: &mut Stage<'_>) -> Result<(), Failure> {
-    let (key, since) = ("config/color".to_owned(), Instant::now());
+    let key = "config/color".to_owned();
+    let since = Instant::now();
     let read = Shared(ReadKeys { prefix: key.clone(), is_whole: true, ..ReadKeys::default() });
     let edits = vec![KeyEdit { value: b"blue".to_vec(), ..KeyEdit::new(key, EditAction::Put) }];
     stage.clients[4].call(&Shared(WriteKeys { edits })).map_err(|error| failed("write a key", error))?;

@@ -134,7 +134,8 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
         other.renew(stage)?;
         fence = other.take(stage)?;
     }
-    let (fence, seconds) = (fence.unwrap_or_default(), since.elapsed().as_secs_f64());
+    let fence = fence.unwrap_or_default();
+    let seconds = since.elapsed().as_secs_f64();
     stage.say(&format!(
         "After {seconds:.1} s, the worker on {there} acquires the lock, with fencing token {fence}:"
     ))?;

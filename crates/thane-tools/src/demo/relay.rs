@@ -92,8 +92,9 @@ impl Relay {
     fn socket_for(&self, sender: SocketAddr, outer: &Arc<UdpSocket>) -> io::Result<Arc<UdpSocket>> {
         let socket: Arc<UdpSocket> = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?);
         socket.connect(self.address())?;
-        let (relay, back, outer): (Self, Arc<UdpSocket>, Arc<UdpSocket>) =
-            (self.clone(), Arc::clone(&socket), Arc::clone(outer));
+        let relay: Self = self.clone();
+        let back: Arc<UdpSocket> = Arc::clone(&socket);
+        let outer: Arc<UdpSocket> = Arc::clone(outer);
         thread::spawn(move || {
             let mut packet: Vec<u8> = vec![0; PACKET_BYTES_MAX];
             loop {

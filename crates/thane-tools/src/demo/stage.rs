@@ -80,7 +80,8 @@ impl<'a> Stage<'a> {
     ) -> Result<Self, Failure> {
         let (sender, interrupts) = channel();
         watch_for_interrupts(sender);
-        let (clients, processes) = (Vec::new(), Vec::new());
+        let clients = Vec::new();
+        let processes = Vec::new();
         let mut stage = Self { output, begun: Instant::now(), clients, processes, interrupts };
         for (agent, (name, ports)) in names.iter().zip(ports).enumerate() {
             let plan = Plan { name, tags: &[], ports: *ports };

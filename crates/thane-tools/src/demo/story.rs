@@ -121,7 +121,8 @@ impl LeftRunning {
         };
         let mut lines = vec![String::new(), "The three agents are still running:".to_owned(), String::new()];
         lines.extend(self.agents.iter().map(|(plan, process)| {
-            let (gossip, rpc) = (plan.gossip_address(), plan.rpc_address());
+            let gossip = plan.gossip_address();
+            let rpc = plan.rpc_address();
             format!("  {:6}  process {:7}  gossip {gossip:15}  RPC {rpc}", plan.name, process.id())
         }));
         lines.push(format!("  logs in {}", scratch.path().display()));
@@ -235,7 +236,8 @@ impl<'a> Story<'a> {
         }
         let seed = self.world.plan(ASH).gossip_address();
         self.announce(&format!("birch and cedar join through ash, at {seed}."))?;
-        let (began, mark) = (Instant::now(), self.world.mark());
+        let began = Instant::now();
+        let mark = self.world.mark();
         for agent in [BIRCH, CEDAR] {
             self.join(agent, began, "joined")?;
         }
@@ -287,7 +289,8 @@ impl<'a> Story<'a> {
 
     fn get_it_back(&mut self) -> Result<(), Problem> {
         self.announce("Restarting cedar with the same name and address.")?;
-        let (began, mark) = (Instant::now(), self.world.mark());
+        let began = Instant::now();
+        let mark = self.world.mark();
         self.start(CEDAR)?;
         self.wait(STEPS[5], began, |world| {
             (!world.has_answered(CEDAR)).then(|| "the new process is not responding".to_owned())
@@ -304,7 +307,8 @@ impl<'a> Story<'a> {
     fn send_event(&mut self) -> Result<(), Problem> {
         let (name, payload) = EVENT;
         self.announce(&format!("birch sends the user event '{name}' with '{payload}'."))?;
-        let (began, mark) = (Instant::now(), self.world.mark());
+        let began = Instant::now();
+        let mark = self.world.mark();
         self.request(BIRCH, "send an event", began, STEPS[6], move |client| {
             client.event(name, Some(payload.as_bytes()), false)
         })?;
@@ -385,7 +389,8 @@ impl<'a> Story<'a> {
         request: impl FnOnce(&mut Client) -> Result<(), RpcError> + Send + 'static,
     ) -> Result<(), Problem> {
         self.requests += 1;
-        let (number, name) = (self.requests, self.world.name(agent));
+        let number = self.requests;
+        let name = self.world.name(agent);
         watch::ask(number, self.world.plan(agent).rpc_address(), self.sender.clone(), request);
         self.wait(step, began, |world| {
             world
@@ -487,7 +492,8 @@ fn pairs(world: &World) -> impl Iterator<Item = Pair> {
 fn not_yet(world: &World, pairs: impl IntoIterator<Item = Pair>, wanted: Sight) -> Missing {
     let (observer, member) =
         pairs.into_iter().find(|&(observer, member)| world.status(observer, member) != wanted)?;
-    let (seen, wanted) = (world.status(observer, member).word(), wanted.word());
+    let seen = world.status(observer, member).word();
+    let wanted = wanted.word();
     Some(format!("{} sees {} as '{seen}', not as '{wanted}'", world.name(observer), world.name(member)))
 }
 

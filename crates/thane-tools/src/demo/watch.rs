@@ -91,7 +91,8 @@ fn follow_client(client: &mut Client, send: impl Fn(Word) -> bool) -> Result<(),
             match record {
                 Record::Members(record) => {
                     for member in record.members {
-                        let (event, by) = (record.event.clone(), record.by.clone());
+                        let event = record.event.clone();
+                        let by = record.by.clone();
                         send(Word::Member { event, member: member.name, by });
                     }
                 }
@@ -137,8 +138,9 @@ pub(super) fn watch_for_interrupts(news: Sender<News>) {
 #[cfg(unix)]
 async fn interrupted() -> std::io::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
-    let (mut interrupt, mut terminate, mut hang_up) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hang_up = signal(SignalKind::hangup())?;
     tokio::select! {
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}

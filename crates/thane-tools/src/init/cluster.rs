@@ -46,7 +46,8 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Creates a cluster with a new operator key. Also returns the secret of its administrator's token.
     pub(super) fn generate() -> Result<(Self, String), thane::Error> {
-        let (key, admin) = (OperatorKey::generate()?, NewToken::generate("admin", ["admin"])?);
+        let key = OperatorKey::generate()?;
+        let admin = NewToken::generate("admin", ["admin"])?;
         let known = Snapshot::new(vec![key.public_key()], Vec::new());
         let records = vec![STANDARD.encode(key.create_token(&known, &admin, SystemTime::now())?.as_bytes())];
         let public_keys = vec![key.public_key().to_string()];
@@ -56,7 +57,8 @@ impl Cluster {
 
     /// Reads the cluster that an earlier run has written to this directory, if any.
     pub(super) fn read(directory: &Path) -> Result<Option<Self>, Failure> {
-        let (files, key_path) = (HostFile::read_all(directory)?, directory.join(KEY_FILE));
+        let files = HostFile::read_all(directory)?;
+        let key_path = directory.join(KEY_FILE);
         let shown = key_path.display();
         let key: OperatorKey = match (key_path.exists(), files.is_empty()) {
             (false, true) => return Ok(None),
@@ -107,7 +109,8 @@ impl Cluster {
     pub(super) fn render(&self, host: &Host, token: &JoinToken) -> String {
         // These JSON values are also valid TOML.
         let list = |texts: &[String]| format!("{:#}", Json::from(texts));
-        let (name, secret) = (&host.name, token.to_secret_text());
+        let name = &host.name;
+        let secret = token.to_secret_text();
         let (about_token, token) = secret.trim_end().split_once('\n').unwrap_or_default();
         let (subject, node_name) = match host.kind {
             Kind::Voter => (format!("the voter {name}"), format!("node_name = \"{name}\"\n")),

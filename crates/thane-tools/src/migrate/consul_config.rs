@@ -59,7 +59,8 @@ struct Document<'a> {
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let (format, is_dry_run) = (Format::of(parsed)?, parsed.bool("dry-run"));
+    let format = Format::of(parsed)?;
+    let is_dry_run = parsed.bool("dry-run");
     if parsed.args().is_empty() {
         return Err(Failure::Usage("Specify at least one of Consul's files or directories."));
     }

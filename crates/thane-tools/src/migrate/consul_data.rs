@@ -108,7 +108,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if !parsed.args().is_empty() {
         return Err(Failure::Usage("This command takes no arguments. Give Consul's address with -from."));
     }
-    let (parts, preference) = (Part::selected(parsed)?, preference(parsed)?);
+    let parts = Part::selected(parsed)?;
+    let preference = preference(parsed)?;
     let has = |part| parts.contains(&part);
     let mut client = connect(parsed)?;
     let key_target = has(Part::Keys).then(|| KeyTarget::served_by(&mut client)).transpose()?;

@@ -36,7 +36,8 @@ fn violated(violation: &Violation) -> Failure {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     no_arguments(parsed)?;
-    let (seed, months) = (number(parsed, "seed")?, count(parsed, "months")?);
+    let seed = number(parsed, "seed")?;
+    let months = count(parsed, "months")?;
     let members = count_up_to(parsed, "members", MEMBERS_PER_DAY_MAX)?;
     let mut aging = Aging::new(Setup::new(seed, members as u32)).map_err(|violation| violated(&violation))?;
     output.line("month   members   memory kB   disk kB   idle B/s   join kB")?;
@@ -50,7 +51,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             })
             .map_err(|violation| violated(&violation))?;
         let memory = memory_kilobytes();
-        let (disk, idle, join) = (month.disk_bytes / 1000, month.idle_bytes / 60, month.join_bytes / 1000);
+        let disk = month.disk_bytes / 1000;
+        let idle = month.idle_bytes / 60;
+        let join = month.join_bytes / 1000;
         let shown = memory.map_or_else(|| "-".to_owned(), |memory| memory.to_string());
         progress.clear();
         output

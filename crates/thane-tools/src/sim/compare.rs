@@ -31,7 +31,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         setup.complete().map_err(|wrong| setup_failure(&wrong))?;
         Ok::<_, Failure>(setup)
     };
-    let (setup_a, setup_b) = (side(a)?, side(b)?);
+    let setup_a = side(a)?;
+    let setup_b = side(b)?;
     let runs = Runs::of(parsed)?;
     for setup in [&setup_a, &setup_b] {
         runs.at_once(setup)?;

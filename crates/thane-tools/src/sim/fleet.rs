@@ -50,8 +50,9 @@ fn violated(violation: &Violation) -> Failure {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     no_arguments(parsed)?;
-    let (seed, seconds, end) =
-        (number(parsed, "seed")?, count(parsed, "seconds")? as u64, number(parsed, "end")?);
+    let seed = number(parsed, "seed")?;
+    let seconds = count(parsed, "seconds")? as u64;
+    let end = number(parsed, "end")?;
     if end > 99 {
         return Err(invalid("end", end, "a percentage between 0 and 99"));
     }
@@ -87,7 +88,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     run(&mut fleet, ANNOUNCING, "members announce themselves")?;
 
-    let (before, begun) = (fleet.bytes_sent(), Instant::now());
+    let before = fleet.bytes_sent();
+    let begun = Instant::now();
     run(&mut fleet, seconds, "calm")?;
     let rate = (fleet.bytes_sent() - before) / members as u64 / seconds;
     say(format!(
@@ -97,7 +99,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
     progress.note("sending an event and searching");
     say(format!("event   {}", event(&mut fleet)?))?;
-    let (asker, sought) = (fleet.any_member(), fleet.any_member());
+    let asker = fleet.any_member();
+    let sought = fleet.any_member();
     let name = fleet.world.name(sought).to_owned();
     let search = fleet.search(asker, &name).map_err(|violation| violated(&violation))?;
     say(format!(
@@ -127,7 +130,8 @@ fn shape(parsed: &Parsed) -> Result<Shape, Failure> {
     let is_drill = parsed.is_set("faults");
     let size =
         |flag, drilled| if is_drill && !parsed.is_set(flag) { Ok(drilled) } else { count(parsed, flag) };
-    let (cells, members) = (size("cells", DRILLED.cells)?, size("members", DRILLED.members)?);
+    let cells = size("cells", DRILLED.cells)?;
+    let members = size("members", DRILLED.members)?;
     if !(2..=CELLS_MAX).contains(&cells) || !(3..=10_000).contains(&members) {
         return Err(Failure::with_hint(
             format!("Cannot simulate a fleet of {cells} cells with {members} members each."),

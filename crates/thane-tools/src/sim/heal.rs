@@ -59,14 +59,16 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     for (division, result) in divisions.iter().zip(results) {
         match result {
             Ok(Healed { took, bound, .. }) => {
-                let (took, bound) = (took.as_secs(), bound.as_secs());
+                let took = took.as_secs();
+                let bound = bound.as_secs();
                 output.line(&format!("{division}: healed after {took} s, limit {bound} s"))?;
             }
             Err(unhealed) => {
                 failed += 1;
                 output.line(&format!("NOT HEALED: {unhealed}"))?;
                 if !is_given {
-                    let (seed, inputs) = (division.seed, parsed.int("inputs"));
+                    let seed = division.seed;
+                    let inputs = parsed.int("inputs");
                     output.line(&format!("  again: thane sim heal -seed {seed} -inputs {inputs}"))?;
                 }
             }
@@ -84,7 +86,8 @@ fn drawn(parsed: &Parsed, output: &mut Output) -> Result<Vec<Division>, Failure>
         none_of(parsed, &["cases", "base"], "with -seed")?;
         return Ok(vec![Division::draw(number(parsed, "seed")?, inputs)]);
     }
-    let (cases, base) = (count_up_to(parsed, "cases", CASES_MAX)?, number(parsed, "base")?);
+    let cases = count_up_to(parsed, "cases", CASES_MAX)?;
+    let base = number(parsed, "base")?;
     output.line(&format!(
         "{cases} cases from base {base}: thane sim heal -cases {cases} -base {base} -inputs {inputs}"
     ))?;
@@ -106,7 +109,9 @@ fn given(parsed: &Parsed) -> Result<Division, Failure> {
         dead_seeds: number(parsed, "dead-seeds")? as usize,
         pace: u32::try_from(number(parsed, "pace")?).unwrap_or(u32::MAX),
     };
-    let (hosts, here, dead) = (division.hosts, division.here, division.dead_seeds);
+    let hosts = division.hosts;
+    let here = division.here;
+    let dead = division.dead_seeds;
     if here == 0
         || here >= hosts
         || dead >= here
@@ -123,7 +128,8 @@ fn given(parsed: &Parsed) -> Result<Division, Failure> {
     }
     // Estimate the cost from a setup of the same size and duration.
     let mut like = Setup::default();
-    (like.nodes, like.duration) = (hosts, division.lasting);
+    like.nodes = hosts;
+    like.duration = division.lasting;
     like.config.probe_interval *= division.pace;
     room::runs_at_once(&like, NonZeroUsize::MIN)?;
     room::check_run_time(like.work(), "fewer -nodes, fewer -seconds, or a slower -pace")?;

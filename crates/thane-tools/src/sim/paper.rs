@@ -109,7 +109,8 @@ fn one(paper: &Paper, parsed: &Parsed, output: &mut Output) -> Result<(), Failur
         output.line(&table.text())?;
     }
     let full = if options.full { " -full" } else { "" };
-    let (repeats, base) = (options.repeats, options.base);
+    let repeats = options.repeats;
+    let base = options.base;
     output.line(&format!(
         "To run it again: thane sim paper -repeats {repeats} -base {base}{full} {}",
         paper.name

@@ -330,7 +330,8 @@ impl Rest<'_> {
 
 fn as_text(recording: &Recording<'_>, output: &mut Output) -> Result<(), Failure> {
     let Recording { path, header, clocks, selection, .. } = recording;
-    let (config, width) = (&header.config, width());
+    let config = &header.config;
+    let width = width();
     let begin = format!(
         "{} ({}), recorded by thane {} starting at {}.",
         config.name,
@@ -448,7 +449,8 @@ fn verdict(playback: &Playback<'_>, header: &Header, clocks: &Clocks) -> String 
 
 /// Explains why the remainder was not replayed, and what it would take to replay it.
 fn not_played(rest: &Rest<'_>, header: &Header, clocks: &Clocks) -> String {
-    let (version, here) = (&header.version, env!("CARGO_PKG_VERSION"));
+    let version = &header.version;
+    let here = env!("CARGO_PKG_VERSION");
     let from = match &rest.problem {
         ReplayError::Difference(difference) => format!("from {} onward", clocks.full(difference.at)),
         _ => "from the start".to_owned(),

@@ -96,7 +96,9 @@ fn lasting(span: Duration) -> String {
 /// Returns the tightest limit found in Linux's `proc` and `sys` files under `root`.
 fn below(root: &Path) -> Option<Room> {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
-    let (status, limits, memory) = (read("proc/self/status"), read("proc/self/limits"), read("proc/meminfo"));
+    let status = read("proc/self/status");
+    let limits = read("proc/self/limits");
+    let memory = read("proc/meminfo");
     let used = |name| kilobytes(&status, name).unwrap_or(0);
     let soft_limit = |name: &str| {
         let line = limits.lines().find_map(|line| line.strip_prefix(name))?;

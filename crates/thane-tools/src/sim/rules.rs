@@ -53,7 +53,8 @@ struct Document<'a> {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     no_arguments(parsed)?;
-    let (question, threads): (Question, usize) = (question(parsed)?, threads(parsed)?.get());
+    let question: Question = question(parsed)?;
+    let threads: usize = threads(parsed)?.get();
     let format: Format = Format::of(parsed)?;
     check_run_time(question.work(), "fewer -nodes or -runs, or less -loss")?;
     // Open the file last, so that invalid flags do not destroy an existing report.

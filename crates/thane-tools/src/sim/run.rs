@@ -233,7 +233,8 @@ impl Runs {
         let seeds: Vec<u64> = (0..self.count).map(|number| self.seed.wrapping_add(number)).collect();
         let line = Progress::start("starting");
         let stop: &AtomicBool = note_interrupts();
-        let (begun, since) = (AtomicUsize::new(0), Instant::now());
+        let begun = AtomicUsize::new(0);
+        let since = Instant::now();
         let several = if self.count > 1 { format!(" of {} runs", self.count) } else { String::new() };
         let study = lab::study(setup, &seeds, threads, &|place, progress| {
             let run = begun.fetch_max(place, Ordering::Relaxed).max(place) + 1;
@@ -243,7 +244,8 @@ impl Runs {
                 format!("{what}{run}forming the cluster: {up} of {} nodes up, {differing} with an incomplete member list", setup.nodes)
             } else {
                 let speed = speed(now, since.elapsed());
-                let (now, of) = (now.as_secs_f64(), of.as_secs_f64());
+                let now = now.as_secs_f64();
+                let of = of.as_secs_f64();
                 format!("{what}{run}{now:.0} of {of:.0} s of virtual time{speed}, {up} nodes up, {differing} with an \
                      incorrect member list")
             });

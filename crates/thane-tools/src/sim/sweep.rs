@@ -36,7 +36,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         none_of(parsed, &["seeds", "base", "threads"], "with -seed")?;
         return one(number(parsed, "seed")?, output);
     }
-    let (count, base) = (count_up_to(parsed, "seeds", CASES_MAX)?, number(parsed, "base")?);
+    let count = count_up_to(parsed, "seeds", CASES_MAX)?;
+    let base = number(parsed, "base")?;
     let threads = threads(parsed)?.get();
     output.line(&format!("{count} seeds from base {base}: thane sim sweep -seeds {count} -base {base}"))?;
     let progress = Progress::start(&format!("0 of {count} runs"));
@@ -69,7 +70,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 /// Formats the report that is printed before a failure is minimized, which may take a long time.
 fn at_once(failure: &thane_sim::Failure) -> String {
-    let (seed, at, cause) = (failure.scenario.parameters.seed, failure.at, &failure.cause);
+    let seed = failure.scenario.parameters.seed;
+    let at = failure.at;
+    let cause = &failure.cause;
     format!(
         "seed {seed} FAILED at {at}: {cause}\n  again: thane sim sweep -seed {seed}\n  Minimizing the failing case."
     )

@@ -41,7 +41,8 @@ pub(super) fn begin(
 /// Plays a run in real time.
 pub(super) fn show(setup: &Setup, seed: u64, output: &mut Output) -> Result<(), Failure> {
     let mut player: Option<Player> = None;
-    let (mut begun, mut failure) = ((Instant::now(), 0, Time::ZERO), None);
+    let mut begun = (Instant::now(), 0, Time::ZERO);
+    let mut failure = None;
     output.line(&format!("Simulating {} nodes with seed {seed}: {}", setup.nodes, setup.title()))?;
     let report = lab::watch(setup, seed, |scene| {
         let clock_at = |(_, unix_ns, start): (Instant, i64, Time), at: Time| {

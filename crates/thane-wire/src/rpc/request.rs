@@ -374,7 +374,8 @@ fn read_text(reader: &mut Reader<'_>, field: &'static str) -> Result<String, Dec
 }
 
 fn read_stream(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
-    let (mut filter, mut immediate) = (String::new(), false);
+    let mut filter = String::new();
+    let mut immediate = false;
     fields!(reader, "stream", |r, key| {
         "Type" => filter = Wire::read(r, key)?,
         "Immediate" => immediate = r.bool(key)?,
@@ -383,7 +384,9 @@ fn read_stream(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
 }
 
 fn read_event(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
-    let (mut name, mut payload, mut coalesce) = (String::new(), None, false);
+    let mut name = String::new();
+    let mut payload = None;
+    let mut coalesce = false;
     fields!(reader, "event", |r, key| {
         "Name" => name = Wire::read(r, key)?,
         "Payload" => payload = Wire::read(r, key)?,
@@ -393,7 +396,8 @@ fn read_event(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
 }
 
 fn read_force_leave(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
-    let (mut node, mut prune) = (String::new(), false);
+    let mut node = String::new();
+    let mut prune = false;
     fields!(reader, "force-leave", |r, key| {
         "Node" => node = Wire::read(r, key)?,
         "Prune" => prune = r.bool(key)?,
@@ -402,7 +406,8 @@ fn read_force_leave(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
 }
 
 fn read_join(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
-    let (mut existing, mut replay) = (None, false);
+    let mut existing = None;
+    let mut replay = false;
     fields!(reader, "join", |r, key| {
         "Existing" => existing = Wire::read(r, key)?,
         "Replay" => replay = r.bool(key)?,
@@ -411,7 +416,9 @@ fn read_join(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
 }
 
 fn read_members_filtered(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
-    let (mut tags, mut status, mut name) = (None, String::new(), String::new());
+    let mut tags = None;
+    let mut status = String::new();
+    let mut name = String::new();
     fields!(reader, "members-filtered", |r, key| {
         "Tags" => tags = Wire::read(r, key)?,
         "Status" => status = Wire::read(r, key)?,
@@ -421,7 +428,8 @@ fn read_members_filtered(reader: &mut Reader<'_>) -> Result<Request, DecodeError
 }
 
 fn read_tags(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
-    let (mut tags, mut delete) = (None, None);
+    let mut tags = None;
+    let mut delete = None;
     fields!(reader, "tags", |r, key| {
         "Tags" => tags = Wire::read(r, key)?,
         "DeleteTags" => delete = Wire::read(r, key)?,
@@ -430,7 +438,8 @@ fn read_tags(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
 }
 
 fn read_respond(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
-    let (mut id, mut payload) = (0, None);
+    let mut id = 0;
+    let mut payload = None;
     fields!(reader, "respond", |r, key| {
         "ID" => id = r.u64(key)?,
         "Payload" => payload = Wire::read(r, key)?,

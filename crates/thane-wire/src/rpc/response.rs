@@ -279,7 +279,8 @@ fn read_texts(reader: &mut Reader<'_>, field: &'static str) -> Result<BTreeMap<S
 }
 
 fn read_coordinate(reader: &mut Reader<'_>) -> Result<Option<Coordinate>, DecodeError> {
-    let (mut coordinate, mut ok) = (Coordinate::default(), false);
+    let mut coordinate = Coordinate::default();
+    let mut ok = false;
     fields!(reader, "get-coordinate", |r, key| {
         "Coord" => coordinate = Coordinate::read(r)?,
         "Ok" => ok = r.bool(key)?,

@@ -124,7 +124,8 @@ mod tests {
 
     #[test]
     fn only_a_handshake_with_the_option_asks_for_kinds() {
-        let (mut plain, mut typed) = (Vec::new(), Vec::new());
+        let mut plain = Vec::new();
+        let mut typed = Vec::new();
         Request::Handshake { version: VERSION }.encode(1, &mut plain);
         encode_typed_handshake(1, &mut typed);
         for (bytes, is_requested) in [(plain, false), (typed, true)] {

@@ -96,7 +96,8 @@ fn read_events<'a>(
     *events_left -= count;
     let mut events = Vec::with_capacity(count);
     for _event in 0..count {
-        let (mut name, mut payload) = (&[][..], None);
+        let mut name = &[][..];
+        let mut payload = None;
         fields!(reader, "user event", |r, key| {
             "Name" => name = r.text(key)?,
             "Payload" => payload = r.bytes(key)?,
@@ -233,7 +234,8 @@ impl<'a> KeyResponse<'a> {
 impl<'a> Relay<'a> {
     /// Reads the header. Everything after it is the inner message.
     pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError> {
-        let (mut dest, mut dest_name) = (None, "");
+        let mut dest = None;
+        let mut dest_name = "";
         fields!(reader, "relay header", |r, key| {
             "DestAddr" => dest = read_dest(r)?,
             "DestName" => dest_name = r.str(key)?,
@@ -244,7 +246,8 @@ impl<'a> Relay<'a> {
 
 /// An unusable address is not an error: the message is well-formed, so the receiver decides what to do.
 fn read_dest(reader: &mut Reader<'_>) -> Result<Option<SocketAddr>, DecodeError> {
-    let (mut ip, mut port) = (None, 0);
+    let mut ip = None;
+    let mut port = 0;
     fields!(reader, "DestAddr", |r, key| {
         "IP" => ip = r.bytes_cow(key)?,
         "Port" => port = r.i64(key)?,

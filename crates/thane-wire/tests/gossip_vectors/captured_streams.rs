@@ -28,7 +28,8 @@ fn reader(row: &Value) -> Role {
 
 /// Decodes the stream in pieces of this length. No message may be returned before the last piece.
 fn decode(row: &Value, bytes: &[u8], piece: usize) -> StreamMessage {
-    let (id, codec) = (&row["id"], codec(row));
+    let id = &row["id"];
+    let codec = codec(row);
     let mut decoder = StreamDecoder::new(reader(row));
     let mut pieces = bytes.chunks(piece);
     loop {
@@ -55,7 +56,8 @@ fn recorded(row: &Value) -> &Value {
 fn each_decodes_to_the_recorded_fields() {
     let rows = rows();
     for row in &rows {
-        let (id, recorded) = (row["id"].as_str().unwrap(), recorded(row));
+        let id = row["id"].as_str().unwrap();
+        let recorded = recorded(row);
         let bytes = hex(row["hex"].as_str().unwrap());
         match decode(row, &bytes, bytes.len()) {
             StreamMessage::PushPull(exchange) => {
@@ -116,7 +118,8 @@ fn sealing_gives_the_same_stream() {
                 for node in nodes(exchange) {
                     node.encode(&mut records);
                 }
-                let (count, join) = (exchange.header.nodes, exchange.header.join);
+                let count = exchange.header.nodes;
+                let join = exchange.header.join;
                 PushPull::encode(join, count, &records, &exchange.user_state, &mut encoded);
             }
             StreamMessage::User(payload) => stream::encode_user(payload, &mut encoded),

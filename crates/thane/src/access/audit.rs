@@ -123,7 +123,8 @@ struct RefusalLog {
 impl Refusals {
     pub(super) fn add(&self, reason: Reason, origin: &Origin, explanation: &dyn fmt::Display) {
         let Some(suppressed) = lock(&self.0).add(reason, origin, Instant::now()) else { return };
-        let (interface, client) = (origin.interface.name(), &origin.client);
+        let interface = origin.interface.name();
+        let client = &origin.client;
         tracing::warn!(target: "thane::access", kind = "request_refused", suppressed, "refused a request from {client} ({interface}): {explanation}");
     }
 
@@ -162,7 +163,8 @@ mod tests {
             interface: Interface::Http,
             client: Client::Address([10, 0, 0, host].into()),
         };
-        let (mut log, start) = (RefusalLog::default(), Instant::now());
+        let mut log = RefusalLog::default();
+        let start = Instant::now();
         assert_eq!(log.add(Reason::Unauthenticated, &from(0), start), Some(0));
         assert_eq!(log.add(Reason::Unauthenticated, &from(0), start), None);
         assert_eq!(log.add(Reason::Denied, &from(0), start), Some(1));

@@ -57,7 +57,8 @@ impl Access {
 
     /// Delivers records to every other cell. Returns the cells that missed any, with the reason.
     pub(super) async fn deliver_to_fleet(&self, records: &[Record]) -> BTreeMap<String, String> {
-        let (cells, mut missed) = (self.node.cells(), BTreeMap::new());
+        let cells = self.node.cells();
+        let mut missed = BTreeMap::new();
         let Some(own) = cells.own() else { return missed };
         let mut remaining = match cells.all().await {
             Ok(all) => all,

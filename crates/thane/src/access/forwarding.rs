@@ -121,7 +121,8 @@ impl Cells {
     ) -> Answers<Bytes> {
         let encode = Arc::new(encode);
         self.for_each(cells, |cells, cell| {
-            let (principal, encode) = (principal.clone(), Arc::clone(&encode));
+            let principal = principal.clone();
+            let encode = Arc::clone(&encode);
             async move { cells.call_as(&principal, &cell, service, &*encode, timeout).await }
         })
     }
@@ -139,9 +140,11 @@ impl Cells {
     where
         F: Future<Output = Result<Vec<Bytes>, String>> + Send + 'static,
     {
-        let (execute, authorizer) = (Arc::new(execute), authorizer.clone());
+        let execute = Arc::new(execute);
+        let authorizer = authorizer.clone();
         let with_principal = authorizer.is_enforcing().then(|| {
-            let (execute, authorizer) = (Arc::clone(&execute), authorizer.clone());
+            let execute = Arc::clone(&execute);
+            let authorizer = authorizer.clone();
             self.serve_with_role(service.with_principal, move |request, role| {
                 let executed = decode_header(&request).map(|(credential, member, rest)| {
                     let origin = Origin { interface: Interface::Cell, client: Client::Member(member.into()) };
@@ -168,8 +171,8 @@ impl Cells {
 /// Returns the anonymous principal for a request sent to the plain service number, which has no header to identify the
 /// client. If ACLs are not enforced, every cell that has the gossip key gets full access.
 fn unidentified(authorizer: &Authorizer) -> Result<Principal, Error> {
-    let (settings, origin) =
-        (authorizer.settings(), Origin { interface: Interface::Cell, client: Client::Unknown });
+    let settings = authorizer.settings();
+    let origin = Origin { interface: Interface::Cell, client: Client::Unknown };
     if authorizer.is_enforcing() {
         authorizer.admit(Credential::Anonymous, settings, &origin)
     } else {

@@ -225,7 +225,8 @@ impl Access {
         self.node.ensure_admitted()?;
         // Boxed, so that the delivery does not enlarge every caller's future.
         Box::pin(self.send_revocations_ahead(records)).await;
-        let (mut submitted, mut last_write) = (Submitted::default(), None);
+        let mut submitted = Submitted::default();
+        let mut last_write = None;
         for page in Record::pages(records) {
             let (tally, number) = self.merge(page.to_vec()).await?;
             submitted.tally += tally;

@@ -255,7 +255,9 @@ impl Principal {
         if let Some(this) = &self.client
             && let Some(audit) = &this.settings.audit
         {
-            let (token, origin, resource) = (self.name(), &this.origin, need.name());
+            let token = self.name();
+            let origin = &this.origin;
+            let resource = need.name();
             audit.record(AuditEntry { token, origin, action: &need.action(), resource, allowed });
         }
     }
@@ -305,7 +307,8 @@ impl Principal {
             (Identity::Operator(_) | Identity::Host, _) => return Ok(None),
             _ => {}
         }
-        let (settings, credential) = (this.authorizer.settings(), self.credential());
+        let settings = this.authorizer.settings();
+        let credential = self.credential();
         if this.rules.is_none() && Arc::ptr_eq(&settings, &this.settings) {
             return Ok(None);
         }

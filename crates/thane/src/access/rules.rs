@@ -291,7 +291,8 @@ impl Rules {
         while !reader.is_empty() {
             let kind = reader.u8("kind")?;
             let scope = if reader.bool("scope")? { Scope::Prefix } else { Scope::Exact };
-            let (grant, name) = (reader.u8("grant")?, reader.str("name")?);
+            let grant = reader.u8("grant")?;
+            let name = reader.str("name")?;
             let Some(kind) = Kind::ALL.into_iter().find(|known| *known as u8 == kind) else { continue };
             let grant = Grant::ALL.into_iter().find(|known| *known as u8 == grant);
             let grant = grant.ok_or(DecodeError::Malformed("a rule has an unknown grant"))?;

@@ -51,7 +51,9 @@ impl NewToken {
     fn validate(&self) -> Result<(), Error> {
         validate_name("token", &self.name)?;
         self.policies.iter().try_for_each(|policy| validate_name("policy", policy))?;
-        let (name, policies, length) = (&self.name, self.policies.len(), self.secret.len());
+        let name = &self.name;
+        let policies = self.policies.len();
+        let length = self.secret.len();
         let problem = if RESERVED_TOKEN_NAMES.contains(&name.as_str()) {
             format!("the token name {name:?} is reserved; choose another name")
         } else if policies > POLICIES_MAX {
@@ -124,7 +126,8 @@ impl OperatorKey {
     /// If the token is invalid, its secret was revoked, or another valid token has its name or secret.
     pub fn create_token(&self, known: &Snapshot, token: &NewToken, now: SystemTime) -> Result<Record, Error> {
         token.validate()?;
-        let (id, name) = (TokenId::of(&token.secret), &token.name);
+        let id = TokenId::of(&token.secret);
+        let name = &token.name;
         if known.revoked().any(|(revoked, _)| revoked == id) {
             return Err(Error::conflict(
                 "this secret has been revoked, which is permanent; use a new secret",
@@ -258,7 +261,8 @@ impl OperatorKey {
         let token = (kind == kind::REVOKED_TOKEN).then(|| find(known, kind::TOKEN, id)).flatten();
         let replaced = find(known, kind, id).or(token);
         let replaced = replaced.filter(|record| known.trusts(record) || record.has_plausible_serial());
-        let (own, trusted) = (self.public_key().0, known.keys().iter().map(|key| key.0).collect());
+        let own = self.public_key().0;
+        let trusted = known.keys().iter().map(|key| key.0).collect();
         let horizons =
             known.checkpoints().iter().filter(|it| it.binds(&own, &trusted)).map(Checkpoint::horizon);
         let latest = horizons.chain(replaced.map(Record::serial)).max();

@@ -202,7 +202,8 @@ impl Snapshot {
     /// Returns the policies, and the names of those that cannot be used: their key is no longer trusted, or this release
     /// cannot decode them.
     fn read_policies(&self) -> (BTreeMap<String, Arc<Rules>>, Vec<String>) {
-        let (mut policies, mut unusable) = (BTreeMap::new(), Vec::new());
+        let mut policies = BTreeMap::new();
+        let mut unusable = Vec::new();
         for record in self.records.iter().filter(|record| record.kind() == kind::POLICY) {
             let name = Self::name_in(record);
             let body = wire::decode::<PolicyBody>(record.body());

@@ -67,12 +67,19 @@ pub(super) fn restore(
     if let Some(storage) = &mut layers.storage {
         claim_for_cell(&mut **storage, &config, layers.voters.as_deref())?;
     }
-    let (has_topics, has_kv, has_services) = (config.topics, config.kv, config.services);
-    let (has_cell, has_operator) = (config.cell.is_some(), !layers.operator_keys.is_empty());
-    let (store, shared, system) = (Kv::default(), Kv::shared(), Kv::system());
+    let has_topics = config.topics;
+    let has_kv = config.kv;
+    let has_services = config.services;
+    let has_cell = config.cell.is_some();
+    let has_operator = !layers.operator_keys.is_empty();
+    let store = Kv::default();
+    let shared = Kv::shared();
+    let system = Kv::system();
     let stores = [&store, &shared, &system].map(Kv::view);
-    let (directory, records) = (Services::default(), has_operator.then(Operator::default));
-    let (services, operator) = (directory.view(), records.as_ref().map(Operator::view));
+    let directory = Services::default();
+    let records = has_operator.then(Operator::default);
+    let services = directory.view();
+    let operator = records.as_ref().map(Operator::view);
     if has_kv {
         layers.all.push(Box::new(store));
     }
@@ -136,7 +143,8 @@ struct Loader {
 impl Loader {
     fn load_topics(&mut self) -> Result<(), StartError> {
         use TopicCommand::{Begin, Keep, Key, Restore};
-        let (epoch, command) = (self.epoch, calls::DEFER_TO_VOTERS.into());
+        let epoch = self.epoch;
+        let command = calls::DEFER_TO_VOTERS.into();
         apply(&mut self.core, Input::Layer { layer: calls::NUMBER, command })?;
         let command = topics::TRACK_FRESHNESS.into();
         apply(&mut self.core, Input::Layer { layer: topics::NUMBER, command })?;
@@ -164,7 +172,8 @@ impl Loader {
     fn load_operator_records(&mut self, keys: &[OperatorPublicKey]) -> Result<(), StartError> {
         use OperatorCommand::{Keep, Restore};
         let trust = Access::trust_command(keys).map_err(|_too_many| {
-            let (value, rule) = (format!("{} keys", keys.len()), "must have at most 16 keys");
+            let value = format!("{} keys", keys.len());
+            let rule = "must have at most 16 keys";
             StartError::Config(vec![ConfigError { field: "operator_keys", value, rule }])
         })?;
         let layer = operator::NUMBER;
@@ -215,7 +224,8 @@ fn begin_identity(
     settings: &identity::Settings,
     has_operator_keys: bool,
 ) -> Result<Option<(Admission, Tls)>, StartError> {
-    let (mode, failed) = (settings.mode, |problem| StartError::Identity { problem });
+    let mode = settings.mode;
+    let failed = |problem| StartError::Identity { problem };
     if mode == Mode::Off {
         return Ok(None);
     }

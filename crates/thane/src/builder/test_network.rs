@@ -19,7 +19,9 @@ impl Builder {
 
     pub(super) async fn start_on(mut self, network: &Network) -> Result<(Node, Events), StartError> {
         let machine = network.boot(self.name.get_or_insert_with(|| "node".to_owned()));
-        (self.bind, self.advertise, self.interface) = (Some(machine.addr.to_string()), None, None);
+        self.bind = Some(machine.addr.to_string());
+        self.advertise = None;
+        self.interface = None;
         self.host.machine = Some(Arc::clone(&machine));
         let (node, events) = self.start_here().await?;
         let inner = Arc::downgrade(&node.inner);

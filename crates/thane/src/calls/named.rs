@@ -141,20 +141,24 @@ impl Node {
             return Err(Error::disabled(DISABLED));
         }
         let runtime = Handle::try_current().unwrap_or_else(|_none| self.inner.runtime.clone());
-        let (handler, permits) = (Arc::new(handler), Arc::new(Semaphore::new(QUEUE_MAX)));
-        let (stopped, timers) = (self.inner.stopped.clone(), self.inner.runtime.clone());
+        let handler = Arc::new(handler);
+        let permits = Arc::new(Semaphore::new(QUEUE_MAX));
+        let stopped = self.inner.stopped.clone();
+        let timers = self.inner.runtime.clone();
         let start = move |call: Call, timeout| {
             // Dropping the call reports that this member is busy.
             let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { return };
             let request = Request { caller: call.by.clone(), role: call.role, body: call.body.clone() };
-            let (handler, mut stopped) = (Arc::clone(&handler), stopped.clone());
+            let handler = Arc::clone(&handler);
+            let mut stopped = stopped.clone();
             // The application's runtime may have no timers.
             let abandoned = {
                 let _context = timers.enter();
                 tokio::time::sleep(timeout)
             };
             runtime.spawn(Box::pin(async move {
-                let (_permit, mut running) = (permit, Running(Some(call)));
+                let _permit = permit;
+                let mut running = Running(Some(call));
                 tokio::select! {
                     biased;
                     _ = stopped.wait_for(Option::is_some) => {}

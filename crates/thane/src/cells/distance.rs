@@ -22,7 +22,8 @@ impl Cells {
     /// Lists the other cells by ascending round-trip time. Cells that were not measured within the last minute are
     /// pinged first, and left out if they do not respond within `timeout`.
     pub async fn nearest(&self, timeout: Duration) -> Vec<(String, Duration)> {
-        let (distances, now) = (self.links().await.distances, self.node.now());
+        let distances = self.links().await.distances;
+        let now = self.node.now();
         let is_recent = |cell: &String| {
             distances.get(cell).is_some_and(|distance| now.since(distance.measured_at) <= MEASUREMENT_AGE_MAX)
         };

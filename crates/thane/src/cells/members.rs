@@ -68,7 +68,8 @@ impl Record {
     fn member(self, now: Time) -> Option<Member> {
         let Self { name, meta, status_ltime, incarnation, .. } = self;
         let (status, state) = *STATUSES.get(self.status as usize)?;
-        let (addr, versions) = (self.addr.parse::<SocketAddr>().ok()?, Versions::from_bytes(self.versions));
+        let addr = self.addr.parse::<SocketAddr>().ok()?;
+        let versions = Versions::from_bytes(self.versions);
         Some(Member {
             name,
             addr,
@@ -98,7 +99,8 @@ impl Cells {
     }
 
     async fn members_of(self, cell: String, filter: MemberFilter) -> Result<Vec<Member>, CallError> {
-        let (mut request, mut members) = (PageRequest { filter, after: "".into() }, Vec::new());
+        let mut request = PageRequest { filter, after: "".into() };
+        let mut members = Vec::new();
         for _ in 0..PAGES_MAX {
             let page =
                 self.call_repeatable(&cell, service::MEMBERS, wire::encode(&request), CALL_TIMEOUT).await?;
@@ -114,7 +116,8 @@ impl Cells {
 }
 
 pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, CallError> {
-    let (request, members) = (decode(request)?, node.members().await);
+    let request = decode(request)?;
+    let members = node.members().await;
     // A slow pattern from another cell must not block the thread that sends probes.
     let page =
         tokio::task::spawn_blocking(move || page(members, &request).map(|it| wire::encode(&it).into()));
@@ -137,8 +140,8 @@ mod tests {
     fn a_large_cell_comes_whole_in_pages_that_fit_an_answer() {
         let tags = [("note", &*"x".repeat(500))];
         let all: Vec<_> = (0..2500).map(|it| member(&format!("{it:0255}"), &tags)).collect();
-        let (mut request, mut received) =
-            (PageRequest { filter: MemberFilter::default(), after: "".into() }, Vec::new());
+        let mut request = PageRequest { filter: MemberFilter::default(), after: "".into() };
+        let mut received = Vec::new();
         for is_last in [false, false, true] {
             let bytes = Bytes::from(wire::encode(&page(all.clone(), &request).unwrap()));
             let page = decode::<Page>(&bytes).unwrap();

@@ -230,7 +230,8 @@ struct Waiting<'a> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if self.node.feature::<Switchboard>().state().waiting.remove(&self.id).is_some() {
-            let (node, cancel) = (self.node.clone(), Command::Cancel { id: self.id }.encode());
+            let node = self.node.clone();
+            let cancel = Command::Cancel { id: self.id }.encode();
             self.node.inner.runtime.spawn(async move { node.command_layer(NUMBER, cancel).await });
         }
     }
@@ -259,7 +260,8 @@ impl Cells {
                 state.waiting.insert(id, Outgoing { parts: Vec::new(), reply });
                 Waiting { node, id }
             };
-            let (id, is_repeatable) = (waiting.id, execution.is_repeatable);
+            let id = waiting.id;
+            let is_repeatable = execution.is_repeatable;
             let command = if execution.needs_locks_role && node.enforced_role().is_some() {
                 Command::StreamForLocks { id, request, is_repeatable }
             } else {

@@ -144,7 +144,8 @@ impl Attempt<'_> {
         let Some(watched) = self.watched.as_mut().filter(|watched| watched.key == key) else {
             // The caller reads the replica again, so a change before this subscription is not missed.
             let subscribe = |key: &str| self.kv.changes(Scope::Key(key.to_owned()));
-            let (changes, own_entry) = (subscribe(&key), subscribe(self.contender.entry()));
+            let changes = subscribe(&key);
+            let own_entry = subscribe(self.contender.entry());
             self.watched = Some(Watched { key, changes, own_entry });
             return;
         };
@@ -166,8 +167,9 @@ impl Attempt<'_> {
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         let Some(delay) = self.removal else { return };
-        let (kv, key, joined) =
-            (self.kv.clone(), Arc::clone(self.contender.entry()), self.contender.joined());
+        let kv = self.kv.clone();
+        let key = Arc::clone(self.contender.entry());
+        let joined = self.contender.joined();
         self.kv.node().inner.runtime.spawn(async move {
             tokio::time::sleep(delay).await;
             // An entry that has changed belongs to a later request of the same session. A write that is still in flight is ordered before this deletion.

@@ -213,7 +213,8 @@ impl Contender {
     pub(super) const fn caught_up(&mut self, now: Instant) {
         self.is_current = true;
         if let Some(stall) = &mut self.stall {
-            (stall.since, stall.is_confirmed) = (now, true);
+            stall.since = now;
+            stall.is_confirmed = true;
         }
     }
 
@@ -223,7 +224,8 @@ impl Contender {
     }
 
     fn join(&mut self, claim: Option<Bytes>, slack: Duration) -> Action {
-        (self.has_claimed, self.slack) = (claim.is_some(), slack);
+        self.has_claimed = claim.is_some();
+        self.slack = slack;
         Action::Submit(Purpose::Join, vec![self.write_entry(claim.unwrap_or_default())])
     }
 
@@ -231,14 +233,17 @@ impl Contender {
     /// has been handed over in the meantime.
     fn renew(&mut self, claim: Bytes, joined: u64) -> Action {
         // The revision is unknown until the outcome arrives. A caller that gives up meanwhile removes whichever entry exists.
-        (self.joined, self.has_claimed, self.slack) = (None, true, SLACK_MAX);
+        self.joined = None;
+        self.has_claimed = true;
+        self.slack = SLACK_MAX;
         let check = Step::Check { key: Arc::clone(&self.entry), is: Check::Modified(joined) };
         let delete = Step::Delete { key: Arc::clone(&self.entry), expects: None };
         Action::Submit(Purpose::Join, vec![check, delete, self.write_entry(claim)])
     }
 
     fn write_entry(&self, value: Bytes) -> Step {
-        let (key, flags) = (Arc::clone(&self.entry), self.ticket.unwrap_or_default());
+        let key = Arc::clone(&self.entry);
+        let flags = self.ticket.unwrap_or_default();
         Step::Acquire { key, value, flags, session: self.session }
     }
 
@@ -251,7 +256,8 @@ impl Contender {
         let obsolete = own.into_iter().chain(queue::orphans(store, &self.lock)).take(STEPS_MAX - 1);
         // Deletions come first, because they free up space if the store is full.
         let mut steps: Vec<Step> = obsolete.map(|key| Step::Delete { key, expects: None }).collect();
-        let (key, value) = (Arc::clone(&self.lock), self.value.clone());
+        let key = Arc::clone(&self.lock);
+        let value = self.value.clone();
         steps.push(Step::Acquire { key, value, flags: 0, session: self.session });
         Action::Submit(Purpose::Acquire, steps)
     }

@@ -52,7 +52,8 @@ impl Election {
     /// # Errors
     /// See [`Node::consistent_kv`].
     pub async fn new(node: &Node, name: &str) -> Result<Self, ConsistentError> {
-        let (kv, key) = (node.consistent_kv().await?, key(PREFIX, name));
+        let kv = node.consistent_kv().await?;
+        let key = key(PREFIX, name);
         let changes = kv.changes(Scope::Key(key.to_string()));
         Ok(Self { kv, key, changes })
     }

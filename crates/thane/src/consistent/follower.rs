@@ -289,7 +289,8 @@ impl Follower {
     /// Starts a linearizable read. It gets the next confirmation's ticket, because a confirmation in flight may predate
     /// the read.
     pub(super) fn start_read(&mut self, now: Instant) -> u64 {
-        (self.requested, self.next_poll) = (self.issued + 1, None);
+        self.requested = self.issued + 1;
+        self.next_poll = None;
         self.waiting_since.get_or_insert(now);
         self.requested
     }
@@ -443,7 +444,8 @@ impl Follower {
 
     /// Applies the commands in a response of this size, and schedules the next poll.
     fn apply(&mut self, commands: Vec<Decided>, bytes: usize, now: Instant) {
-        let (has_commands, before) = (!commands.is_empty(), self.replica.read(ConsistentStore::position));
+        let has_commands = !commands.is_empty();
+        let before = self.replica.read(ConsistentStore::position);
         // A mirror may have advanced since the poll was sent, and the commands are only known to follow its position then.
         if self.poll.is_some_and(|poll| poll.after == before.revision) {
             self.replica.apply(commands);
@@ -523,7 +525,9 @@ impl Follower {
         let (store, is_assured) = match progress {
             Progress::Partial(download) => {
                 // Send no other requests during the download, so that an election cannot abort it.
-                (self.download, self.poll, self.confirming) = (Some(download), None, None);
+                self.download = Some(download);
+                self.poll = None;
+                self.confirming = None;
                 return Ok(());
             }
             Progress::Complete { store, is_assured } => (*store, is_assured),
@@ -542,7 +546,9 @@ impl Follower {
         }
         if !store.includes(position) {
             // The voters were restored, so earlier confirmations are about a different history.
-            (self.current_as_of, self.confirming, self.confirmed) = (None, None, None);
+            self.current_as_of = None;
+            self.confirming = None;
+            self.confirmed = None;
             self.abandoned_revision = std::mem::take(&mut self.wanted_revision);
         }
         self.replica.install(store);
@@ -693,8 +699,12 @@ impl Follower {
     }
 
     fn switch_to(&mut self, voter: Option<String>) {
-        (self.source, self.next_poll) = (voter, None);
-        (self.poll, self.download, self.confirming, self.confirmed) = (None, None, None, None);
+        self.source = voter;
+        self.next_poll = None;
+        self.poll = None;
+        self.download = None;
+        self.confirming = None;
+        self.confirmed = None;
         self.is_diverged = false;
     }
 }

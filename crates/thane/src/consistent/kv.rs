@@ -211,8 +211,8 @@ impl ConsistentKv {
         {
             return None;
         }
-        let (revision, kv) =
-            (self.node.try_decide(self.encode(&Command::Transact(steps.to_vec())))?, self.clone());
+        let revision = self.node.try_decide(self.encode(&Command::Transact(steps.to_vec())))?;
+        let kv = self.clone();
         Some(async move { kv.outcome(revision.await?).await })
     }
 

@@ -64,7 +64,8 @@ impl Lease {
     /// The voters measure a lease from when they receive a renewal, while this side measures it from before sending, so
     /// the lease always expires here first.
     pub(super) fn expiry(&self) -> impl Future<Output = ()> + use<> {
-        let (mut renewed, renewing) = (self.renewed.clone(), self.renewing.clone());
+        let mut renewed = self.renewed.clone();
+        let renewing = self.renewing.clone();
         let safe = self.safe_for();
         async move {
             loop {
@@ -117,7 +118,8 @@ impl Drop for Lease {
 /// Ends a session whose owner is gone. Retries through a short outage, after which the lease would start over and keep the
 /// lock idle. The retries do not keep a dropped node running.
 async fn end_abandoned(mut kv: ConsistentKv, session: SessionId) {
-    let (node, until) = (Arc::downgrade(&kv.node().inner), Instant::now() + END_TIMEOUT);
+    let node = Arc::downgrade(&kv.node().inner);
+    let until = Instant::now() + END_TIMEOUT;
     while kv.end_session(session).await.is_err_and(|error| is_transient(&error)) && Instant::now() < until {
         drop(kv);
         tokio::time::sleep(RETRY).await;

@@ -170,7 +170,8 @@ pub(super) async fn acquire(
         Some(result) => result?,
     };
     let (guard, held) = watch::channel(());
-    let (expiry, revocation) = (lease.expiry(), revocation(kv.clone(), Arc::clone(key), holder));
+    let expiry = lease.expiry();
+    let revocation = revocation(kv.clone(), Arc::clone(key), holder);
     let stopped = kv.node().watch_stopped();
     kv.node().inner.runtime.spawn(async move {
         tokio::select! {

@@ -114,7 +114,8 @@ impl Contents {
         }
         self.recent_bytes += decided.command.len();
         self.recent_pairs += pairs_of(&outcome);
-        let (position, expired_before) = (self.store.position(), time.saturating_sub(RECENT_AGE_MS_MAX));
+        let position = self.store.position();
+        let expired_before = time.saturating_sub(RECENT_AGE_MS_MAX);
         self.recent.push_back(Recent { decided, outcome, position });
         self.retains_until.take_if(|until| *until < Instant::now());
         while self.recent.len() > RECENT_MAX
@@ -179,12 +180,14 @@ impl Replica {
         if self.is_mirror() {
             return;
         }
-        let (mut current, shared) = (write_lock(&self.0.contents), read_lock(&source.0.contents));
-        let (mut own, mut theirs) = (write_lock(&current), write_lock(&shared));
+        let mut current = write_lock(&self.0.contents);
+        let shared = read_lock(&source.0.contents);
+        let mut own = write_lock(&current);
+        let mut theirs = write_lock(&shared);
         if own.store.position() == theirs.store.position() {
             // The indexes of blocking queries derive from these two, and must not go backward.
-            (theirs.deleted, theirs.sessions_changed) =
-                (std::mem::take(&mut own.deleted), own.sessions_changed);
+            theirs.deleted = std::mem::take(&mut own.deleted);
+            theirs.sessions_changed = own.sessions_changed;
             theirs.mirror = Arc::downgrade(&self.0);
             drop((own, theirs));
             *current = Arc::clone(&shared);
@@ -227,7 +230,8 @@ impl Replica {
             }
         }
         contents.applied_at = Some(Instant::now());
-        let (last, mirror) = (contents.store.revision(), contents.mirror.upgrade());
+        let last = contents.store.revision();
+        let mirror = contents.mirror.upgrade();
         drop(contents);
         for replica in mirror.iter().chain([&self.0]) {
             replica.notify(&change, last);
@@ -358,7 +362,8 @@ mod tests {
 
     #[test]
     fn a_mirror_follows_its_source_and_never_changes_it() {
-        let (voter, view) = (Replica::default(), Replica::default());
+        let voter = Replica::default();
+        let view = Replica::default();
         voter.apply(commands(1..=2));
         view.mirror(&voter);
         assert_eq!(view.revision(), 0, "watchers would miss the commands in between");
@@ -377,7 +382,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_at_the_source_does_not_roll_back_its_mirror() {
-        let (voter, view) = (Replica::default(), Replica::default());
+        let voter = Replica::default();
+        let view = Replica::default();
         view.mirror(&voter);
         voter.apply(commands(1..=2));
         voter.install(ConsistentStore::default());

@@ -140,7 +140,8 @@ struct LeaderLink<'a> {
 impl LeaderLink<'_> {
     /// Retries until the leader has accepted or rejected the step.
     async fn send(&mut self, step: &RestoreStep) -> Result<RestoreReply, Error> {
-        let (request, deadline) = (Bytes::from(wire::encode(step)), Instant::now() + STEP_TIMEOUT);
+        let request = Bytes::from(wire::encode(step));
+        let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             let voter = self.next_voter().await?;
             let response = self.node.call(&voter, service(0), request.clone(), CALL_TIMEOUT).await;

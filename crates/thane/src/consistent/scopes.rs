@@ -132,7 +132,8 @@ mod tests {
 
     #[test]
     fn a_change_wakes_exactly_the_scopes_that_contain_it() {
-        let (key, prefix) = (|key: &str| Scope::Key(key.into()), |prefix: &str| Scope::Prefix(prefix.into()));
+        let key = |key: &str| Scope::Key(key.into());
+        let prefix = |prefix: &str| Scope::Prefix(prefix.into());
         let scopes = Scopes::default();
         let cases = [
             (key("app/é"), true),

@@ -183,13 +183,15 @@ impl View {
     /// Follows the voters until the member stops.
     pub async fn run(self, link: impl Link) {
         let _stopped = Stopped(&self);
-        let (mut poll, mut confirm): (Response<'_>, Response<'_>) = (None, None);
+        let mut poll: Response<'_> = None;
+        let mut confirm: Response<'_> = None;
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         let mut marks = link.marks();
         self.follower().set_marks(marks.borrow().clone(), Instant::now());
         loop {
             let action = {
-                let (mut follower, now) = (self.follower(), Instant::now());
+                let mut follower = self.follower();
+                let now = Instant::now();
                 let action = follower.next(now);
                 poll.take_if(|_| !follower.is_in_flight(Lane::Poll));
                 confirm.take_if(|_| !follower.is_in_flight(Lane::Confirm));
@@ -239,7 +241,8 @@ impl View {
             self.0.phase.send_replace(phase);
             log_change(before, phase, follower);
         }
-        let (tickets, abandoned) = (follower.tickets(), follower.abandoned_revision());
+        let tickets = follower.tickets();
+        let abandoned = follower.abandoned_revision();
         self.0
             .abandoned_revision
             .send_if_modified(|current| std::mem::replace(current, abandoned) != abandoned);

@@ -39,7 +39,8 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn new(host: Host, admission: Admission) -> Self {
-        let (admission, pacer) = (Arc::new(admission), Arc::default());
+        let admission = Arc::new(admission);
+        let pacer = Arc::default();
         Self {
             start: Instant::now(),
             host,

@@ -145,7 +145,8 @@ mod tests {
     #[test]
     fn a_file_has_one_owner_by_whichever_name() {
         let directory = scratch("owner");
-        let (file, link) = (directory.join("file"), directory.join("link"));
+        let file = directory.join("file");
+        let link = directory.join("link");
         std::os::unix::fs::symlink("file", &link).unwrap();
         let claim = Claim::take(&file).unwrap();
         assert_eq!(Claim::take_at_once(&link).unwrap_err(), Taken { path: link.clone() });
@@ -163,7 +164,8 @@ mod tests {
     #[test]
     fn competing_claims_never_overlap() {
         let directory = scratch("turns");
-        let (file, busy) = (directory.join("file"), directory.join("busy"));
+        let file = directory.join("file");
+        let busy = directory.join("busy");
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {

@@ -38,7 +38,8 @@ impl Settings {
             }
             (stored, Some(token)) => self.enroll(name, token, stored.as_ref()),
             (Some(stored), None) => {
-                let (owner, names) = (stored.credential().name(), stored.credential().grant().names());
+                let owner = stored.credential().name();
+                let names = stored.credential().grant().names();
                 let problem = format!(
                     "{path} is the identity of {owner:?}, whose token covers {names:?}, but this member is named {name:?}"
                 );
@@ -81,7 +82,8 @@ impl Settings {
             tracing::warn!(target: "thane::serf", kind = "identity_copied", "this data directory belonged to {owner:?}, and still has that member's signing key for topics; if it is a copy, start with an empty directory instead");
         }
         write(&self.path, &identity)?;
-        let (key, role) = (format_key(&identity.credential().key()), token.grant().role());
+        let key = format_key(&identity.credential().key());
+        let role = token.grant().role();
         if is_restored {
             // Delete the set-aside copy. Otherwise, removing the identity file would restore this key instead of
             // creating a new one.
@@ -172,7 +174,8 @@ mod tests {
 
     #[test]
     fn a_token_is_needed_only_once_and_another_one_replaces_the_identity() {
-        let (directory, first) = (Directory::new("once"), token("web-*"));
+        let directory = Directory::new("once");
+        let first = token("web-*");
         assert!(directory.load("web-1", None).unwrap_err().contains("no identity"));
         let identity = directory.load("web-1", Some(&first)).unwrap();
         #[cfg(unix)]
@@ -191,7 +194,8 @@ mod tests {
 
     #[test]
     fn a_copied_directory_gets_its_own_key_or_an_error_that_names_what_is_covered() {
-        let (directory, token) = (Directory::new("copied"), token("web-*"));
+        let directory = Directory::new("copied");
+        let token = token("web-*");
         let original = directory.load("web-1", Some(&token)).unwrap();
         for (name, token) in [("web-2", None), ("db-1", Some(&token))] {
             assert!(directory.load(name, token).unwrap_err().contains("web-*"));

@@ -41,7 +41,8 @@ impl JoinToken {
 
     /// Returns the contents of a token file, which [`str::parse`] reads. A comment describes the token.
     pub fn to_secret_text(&self) -> String {
-        let (grant, id) = (self.grant(), format_key(&self.id()));
+        let grant = self.grant();
+        let id = format_key(&self.id());
         let comment = format!("join token {id} for {:?} with the role {}", grant.names(), grant.role());
         write_secret(&comment, PREFIX, &self.0.encode())
     }

@@ -107,7 +107,8 @@ fn other_files_are_left_alone() {
     let problem = open(directory.0.clone(), u64::MAX).unwrap_err().to_string();
     assert!(problem.contains("exists and is not a recording"), "{problem}");
     // The path to which the previous recording would be moved.
-    let (path, beside) = (directory.0.join("trace"), directory.0.join("trace.1"));
+    let path = directory.0.join("trace");
+    let beside = directory.0.join("trace.1");
     fs::write(&path, MAGIC).unwrap();
     fs::write(&beside, "not a recording either").unwrap();
     let problem = open(path.clone(), u64::MAX).unwrap_err().to_string();

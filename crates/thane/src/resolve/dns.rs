@@ -148,7 +148,8 @@ pub(super) async fn service(
     let unknown: BTreeSet<&String> =
         targets.iter().map(|target| &target.host).filter(|host| !found.contains_key(*host)).collect();
     for name in unknown {
-        let (servers, name) = (servers.clone(), name.clone());
+        let servers = servers.clone();
+        let name = name.clone();
         // Make the name absolute: search domains apply only to names that users write.
         lookups.spawn(async move {
             let ips = host(&servers, &format!("{name}.")).await;
@@ -159,7 +160,8 @@ pub(super) async fn service(
     while let Ok(Some(ended)) = timeout_at(until, lookups.join_next()).await {
         found.extend(ended.ok());
     }
-    let (mut addrs, mut first_reason) = (Vec::new(), None);
+    let mut addrs = Vec::new();
+    let mut first_reason = None;
     for target in targets {
         match found.get(&target.host) {
             Some(Ok(ips)) => {
@@ -216,7 +218,9 @@ fn random(max: u32) -> u32 {
 /// whose servers fail is skipped, because the name may be in the next one.
 async fn look_up(servers: &Servers, name: &str, kind: Kind) -> Result<(Answer, SocketAddr), Problem> {
     // Report the most specific error: a missing record, then a server failure, then an unknown name.
-    let (mut missing, mut trouble, mut nowhere) = (None, None, None);
+    let mut missing = None;
+    let mut trouble = None;
+    let mut nowhere = None;
     for full in servers.full_names(name) {
         let question: Name<Vec<u8>> = match full.parse() {
             Ok(question) => question,
@@ -253,7 +257,9 @@ async fn ask_all(
         if asked.is_empty() || Instant::now() >= next_at {
             match waiting.next() {
                 Some((at, server)) => {
-                    let (time_limit, question, name) = (servers.timeout, question.clone(), name.to_owned());
+                    let time_limit = servers.timeout;
+                    let question = question.clone();
+                    let name = name.to_owned();
                     asked.spawn(async move { (at, ask(server, time_limit, &question, &name, kind).await) });
                     next_at = Instant::now() + HEAD_START;
                 }
@@ -439,7 +445,8 @@ mod tests {
         let lacks = || Some(Ok(Answer::default()));
         let no_host = || Some(Err(Problem::no_host("a", Some(server))));
         let fails = || {
-            let (name, reason) = ("a".to_owned(), "none".to_owned());
+            let name = "a".to_owned();
+            let reason = "none".to_owned();
             Some(Err(Problem::Unanswered { name, server, kind: Kind::A, reason }))
         };
         for (case, responses, expected) in [

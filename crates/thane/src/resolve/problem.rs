@@ -89,7 +89,8 @@ impl Problem {
 
     /// Classifies a C library error, which can only be distinguished by its message.
     pub(super) fn of_the_system(name: &str, error: &io::Error) -> Self {
-        let (name, text) = (name.to_owned(), error.to_string());
+        let name = name.to_owned();
+        let text = error.to_string();
         let says = |words: &[&str]| words.iter().any(|words| text.contains(words));
         if says(&[
             "Name or service not known",

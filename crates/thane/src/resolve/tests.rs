@@ -54,7 +54,8 @@ fn servers_are_addresses_with_or_without_a_port() {
 #[tokio::test]
 async fn without_the_dns_feature_a_node_joins_by_host_name_and_rejects_the_rest() {
     let builder = |name: &str| crate::Node::builder().name(name).bind("127.0.0.1:0");
-    let (a, b) = (builder("a").start().await.unwrap(), builder("b").start().await.unwrap());
+    let a = builder("a").start().await.unwrap();
+    let b = builder("b").start().await.unwrap();
     let joined = b.join([format!("localhost:{}", a.local_addr().port())]).await.unwrap();
     assert_eq!(joined.contacted, 1);
 

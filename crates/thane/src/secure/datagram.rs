@@ -122,7 +122,8 @@ impl Session {
         if header.key_id != self.receiving.id {
             return Err(PacketFault::UnknownKey);
         }
-        let (cipher, mut packet) = (self.receiving.cipher().ok_or(PacketFault::Forged)?, sealed.to_vec());
+        let cipher = self.receiving.cipher().ok_or(PacketFault::Forged)?;
+        let mut packet = sealed.to_vec();
         let opened = cipher.open_in_place(nonce(header.counter), Aad::from(header.encode()), &mut packet);
         let length = opened.map_err(|_unspecified| PacketFault::Forged)?.len();
         if !self.window.insert(header.counter) {
@@ -148,8 +149,8 @@ impl fmt::Debug for Session {
 #[doc(hidden)]
 pub fn fuzz_datagram(bytes: &[u8]) {
     let material = [[1; 36], [2; 36]];
-    let (mut sender, mut receiver) =
-        (Session::new(&material, Side::Dialer), Session::new(&material, Side::Acceptor));
+    let mut sender = Session::new(&material, Side::Dialer);
+    let mut receiver = Session::new(&material, Side::Acceptor);
     let mut open = |datagram: &[u8]| receiver.open(Datagram::decode(datagram)?);
     assert!(open(bytes).is_err());
     assert!(open(&[&[DATAGRAM, 1, 1, 1, 1], bytes].concat()).is_err());

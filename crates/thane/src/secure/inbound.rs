@@ -47,7 +47,8 @@ impl Inbound {
         self.unfinished.retain(|(_, task)| !task.is_finished());
         let displaced =
             if self.unfinished.len() < UNFINISHED_MAX { None } else { self.unfinished.pop_front() };
-        let (tls, timeout) = (self.tls.clone(), self.timeout);
+        let tls = self.tls.clone();
+        let timeout = self.timeout;
         let task = self.tasks.spawn(Box::pin(async move {
             let arrival = match tokio::time::timeout(timeout, examine(&tls, socket)).await {
                 Ok(arrival) => arrival.unwrap_or_else(|error| Arrival::Failed(describe(&error))),
@@ -125,7 +126,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_in_serfs_protocol_is_passed_on_with_all_its_bytes() {
-        let (mut inbound, (mut near, far, from)) = (Inbound::new(tls(), DEADLINE), connection().await);
+        let mut inbound = Inbound::new(tls(), DEADLINE);
+        let (mut near, far, from) = connection().await;
         inbound.begin(far, from);
         near.write_all(&[6, 22]).await.unwrap();
         let Some((_, Arrival::Plain(mut far))) = inbound.next().await else { panic!("not plain") };
@@ -134,7 +136,8 @@ mod tests {
 
     #[tokio::test]
     async fn idle_connections_make_room_for_a_member() {
-        let (mut inbound, mut idle) = (Inbound::new(tls(), DEADLINE), Vec::new());
+        let mut inbound = Inbound::new(tls(), DEADLINE);
+        let mut idle = Vec::new();
         for _ in 0..UNFINISHED_MAX {
             let (near, far, from) = connection().await;
             assert!(inbound.begin(far, from).is_none());

@@ -49,7 +49,8 @@ impl Keys {
     /// Decrypts a datagram. Returns the stream whose keys decrypted it, and the plaintext.
     pub(crate) fn open(&mut self, bytes: &[u8]) -> Result<(StreamId, Vec<u8>), PacketFault> {
         let datagram = Datagram::decode(bytes)?;
-        let (id, mut fault) = (datagram.key_id(), PacketFault::UnknownKey);
+        let id = datagram.key_id();
+        let mut fault = PacketFault::UnknownKey;
         for (_, keys) in self.by_receiving_id.range((id, StreamId(0))..=(id, StreamId(u64::MAX))) {
             match self.sessions.get_mut(keys).map(|session| session.open(datagram)) {
                 Some(Ok(packet)) => return Ok((*keys, packet)),
@@ -90,7 +91,8 @@ mod tests {
         fn a_datagram_opens_once_under_its_own_keys_while_they_are_kept(
             steps in proptest::collection::vec((0_u8..6, 0_u8..4), 0..60),
         ) {
-            let (mut keys, mut kept) = (Keys::default(), BTreeSet::new());
+            let mut keys = Keys::default();
+            let mut kept = BTreeSet::new();
             let mut peers: Vec<_> = (0..6).map(|number| session(number, Side::Dialer)).collect();
             for (number, action) in steps {
                 let stream = StreamId(number.into());

@@ -23,7 +23,8 @@ impl ReplayWindow {
             self.seen[(entered % WORDS) as usize] = 0;
         }
         self.highest = self.highest.max(counter);
-        let (seen, bit) = (&mut self.seen[(word % WORDS) as usize], 1 << (counter % WORD_BITS));
+        let seen = &mut self.seen[(word % WORDS) as usize];
+        let bit = 1 << (counter % WORD_BITS);
         let is_new = *seen & bit == 0;
         *seen |= bit;
         is_new
@@ -52,7 +53,9 @@ mod tests {
         fn it_agrees_with_a_set_of_all_counters(
             steps in proptest::collection::vec(prop_oneof![-3_i64..4, -1100_i64..1200, Just(1088)], 0..300),
         ) {
-            let (mut window, mut seen, mut counter) = (ReplayWindow::default(), BTreeSet::new(), 0_u64);
+            let mut window = ReplayWindow::default();
+            let mut seen = BTreeSet::new();
+            let mut counter = 0_u64;
             for step in steps {
                 counter = counter.saturating_add_signed(step);
                 let is_recent = seen.last().is_none_or(|highest| counter + WINDOW > *highest);

@@ -236,10 +236,13 @@ mod tests {
 
     #[tokio::test]
     async fn both_sides_learn_the_other_key_and_get_datagram_keys_that_are_new_each_time() {
-        let (dialer, acceptor, mut ids) = (tls(1), tls(2), Vec::new());
+        let dialer = tls(1);
+        let acceptor = tls(2);
+        let mut ids = Vec::new();
         for _ in 0..2 {
             let (near, far) = shake_hands(&dialer, &acceptor).await;
-            let ((stream, mut near), (_, mut far)) = (near.unwrap(), far.unwrap());
+            let (stream, mut near) = near.unwrap();
+            let (_, mut far) = far.unwrap();
             assert_eq!(stream.get_ref().1.protocol_version(), Some(ProtocolVersion::TLSv1_3));
             assert_eq!(stream.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Full));
             assert_eq!((near.peer_key, far.peer_key), (key(2), key(1)));

@@ -170,7 +170,8 @@ impl Catalog {
     /// Applies the node's changes to the index.
     pub(crate) fn refresh(&self) {
         let mut writer = self.0.index.writer();
-        let (is_compared, loads) = (self.0.view.is_compared(), self.0.view.loads());
+        let is_compared = self.0.view.is_compared();
+        let loads = self.0.view.loads();
         let (changes, doubts) = self.0.view.take_changes_and_doubts();
         let (updates, system_loads) = self.0.system.take();
         let has_changes = !(changes.is_empty() && updates.is_empty());

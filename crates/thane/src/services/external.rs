@@ -149,7 +149,8 @@ pub fn resolve_conflict(entry: &mut Entry) {
     if !entry.others.is_empty()
         && let Some(winner) = Stamped::of(entry)
     {
-        (entry.value, entry.others) = (Value::Register(winner.encode()), Vec::new());
+        entry.value = Value::Register(winner.encode());
+        entry.others = Vec::new();
     }
 }
 
@@ -231,7 +232,8 @@ impl ExternalServices {
 
     /// Returns the write number to wait on for the edits to be durable.
     async fn write_to_memory(&self, edits: Vec<Edit>) -> Result<u64, WriteError> {
-        let (system, mut last) = (self.node().system(), 0);
+        let system = self.node().system();
+        let mut last = 0;
         for batch in edits.chunks(EDITS_MAX) {
             last = last.max(system.write_to_memory(batch.to_vec()).await?.0);
         }

@@ -138,7 +138,8 @@ async fn a_second_node_does_not_get_the_file_of_the_first() {
 #[tokio::test]
 async fn a_link_to_a_snapshot_stays_a_link() {
     let directory = Directory::new("link");
-    let (link, real) = (directory.0.join("link"), directory.file());
+    let link = directory.0.join("link");
+    let real = directory.file();
     fs::write(&real, "alive: a 127.0.0.1:7946\n".repeat(20_000)).unwrap();
     std::os::unix::fs::symlink("snapshot", &link).unwrap();
     let mut writer = open(link.clone(), false).unwrap().start().unwrap();
@@ -296,7 +297,8 @@ async fn members_that_departed_while_the_node_was_down_are_recorded_as_lost() {
     writer.catch_up(&core);
     assert!(writer.previous.is_some(), "a node that is alone keeps all members");
 
-    let (mut packet, versions) = (Vec::new(), &[1, 5, 2, 2, 5, 4]);
+    let mut packet = Vec::new();
+    let versions = &[1, 5, 2, 2, 5, 4];
     Message::Alive(Alive {
         incarnation: 1,
         node: "b",
@@ -540,12 +542,16 @@ mod killed {
     fn a_node_killed_at_any_moment_keeps_what_it_had_saved() {
         let directory = Directory::new("killed");
         let path = directory.file();
-        let (mut known, mut last, mut seen, mut compacted) = (Known::new(), 0, 0, 0);
+        let mut known = Known::new();
+        let mut last = 0;
+        let mut seen = 0;
+        let mut compacted = 0;
         for wait in moments(ROUNDS, Duration::from_secs(4)) {
             let victim = Victim::start("snapshot::tests::killed::victim", &path, last + 1);
             let (_, begun) = victim.first_step();
             // The longest time that this process stalled. The victim's writer may have stalled with it.
-            let (mut stall, mut last_look) = (Duration::ZERO, begun);
+            let mut stall = Duration::ZERO;
+            let mut last_look = begun;
             let mut longest = 0;
             while begun.elapsed() < wait {
                 stall = stall.max(last_look.elapsed());

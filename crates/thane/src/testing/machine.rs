@@ -90,7 +90,8 @@ impl Machine {
     }
 
     pub(crate) async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
-        let (outlet, (reply, connected)) = (self.outlet(), oneshot::channel());
+        let outlet = self.outlet();
+        let (reply, connected) = oneshot::channel();
         let connect = move |listener: Option<&Listener>| {
             // The caller may have timed out during a partition.
             if let Some(listener) = listener.filter(|_| !reply.is_closed()) {

@@ -58,9 +58,11 @@ pub(super) struct Listener {
 
 /// Creates a node's sockets, and the listener that delivers to them.
 pub(super) fn open(outlet: Outlet) -> (Listener, UdpSocket, TcpListener) {
-    let ((packets, queue), (connections, pending)) = (mpsc::channel(BACKLOG), mpsc::channel(BACKLOG));
+    let (packets, queue) = mpsc::channel(BACKLOG);
+    let (connections, pending) = mpsc::channel(BACKLOG);
     let inbox = Mutex::new(Inbox { next: None, queue });
-    let (udp, tcp) = (UdpSocket::Simulated(outlet.clone(), inbox), TcpListener::Simulated(outlet, pending));
+    let udp = UdpSocket::Simulated(outlet.clone(), inbox);
+    let tcp = TcpListener::Simulated(outlet, pending);
     (Listener { packets, connections }, udp, tcp)
 }
 
@@ -75,8 +77,8 @@ impl Listener {
 
     /// Queues a connection for the node to accept. Returns the dialer's end, or `None` if the connection is refused.
     pub(super) fn connect(&self, dialer: Outlet, addr: SocketAddr) -> Option<TcpStream> {
-        let ((to_acceptor, from_dialer), (to_dialer, from_acceptor)) =
-            (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let (to_acceptor, from_dialer) = mpsc::unbounded_channel();
+        let (to_dialer, from_acceptor) = mpsc::unbounded_channel();
         self.connections.try_send((dialer.addr, (to_dialer, from_dialer))).ok()?;
         Some(TcpStream::simulated(dialer, addr, (to_acceptor, from_acceptor)))
     }

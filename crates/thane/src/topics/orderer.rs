@@ -111,7 +111,8 @@ impl Topic {
             return None;
         }
         let outcome = self.node.try_queue(Arc::clone(&self.name), key.clone(), payloads.to_vec())?;
-        let (topic, payloads) = (self.clone(), payloads.to_vec());
+        let topic = self.clone();
+        let payloads = payloads.to_vec();
         Some(async move {
             let Ok(outcome) = outcome.await else {
                 // The topic was replaced by one without a total order.
@@ -135,7 +136,8 @@ impl Topic {
         let mut first: Option<Published> = None;
         let mut rest = payloads.into_iter().peekable();
         while rest.peek().is_some() {
-            let (mut together, mut size): (Vec<Bytes>, usize) = (Vec::new(), 0);
+            let mut together: Vec<Bytes> = Vec::new();
+            let mut size: usize = 0;
             while let Some(payload) = rest.next_if(|next: &Bytes| {
                 together.is_empty()
                     || together.len() < BATCH_MESSAGES_MAX && size + next.len() <= BATCH_BYTES_MAX
@@ -145,7 +147,8 @@ impl Topic {
             }
             let (reply, outcome) = oneshot::channel();
             let topic = Arc::clone(&self.name);
-            let (key, since) = (key.clone(), Instant::now());
+            let key = key.clone();
+            let since = Instant::now();
             let waiting = Waiting { topic, key, payloads: together, since, slack: Duration::ZERO, reply };
             let queue = self.node.order_queue();
             let is_sent = match queue.try_send(waiting) {
@@ -200,7 +203,8 @@ impl Node {
             ))));
         }
         let (reply, outcome) = oneshot::channel();
-        let (topic, since) = (Arc::clone(&KEYS_NAME), Instant::now());
+        let topic = Arc::clone(&KEYS_NAME);
+        let since = Instant::now();
         let waiting = Waiting { topic, key: None, payloads, since, slack, reply };
         let queue = self.order_queue();
         if !matches!(self.within(TIMEOUT, queue.send(waiting)).await, Some(Ok(()))) {

@@ -61,8 +61,10 @@ async fn sf_684_members_meet_over_ipv6() {
         Err(StartError::Listen { error, .. }) if error.raw_os_error().is_some() => return,
         Err(error) => panic!("{error}"),
     };
-    let (b, c) = (builder("b").bind("[::1]:0"), builder("c").bind("[::1]:0"));
-    let (b, c) = (b.start().await.unwrap(), c.start().await.unwrap());
+    let b = builder("b").bind("[::1]:0");
+    let c = builder("c").bind("[::1]:0");
+    let b = b.start().await.unwrap();
+    let c = c.start().await.unwrap();
     let port = a.local_addr().port();
     for (node, address) in [(&b, format!("[::1]:{port}")), (&c, format!("a/[::1]:{port}"))] {
         let report = node.join([&address]).await.unwrap();

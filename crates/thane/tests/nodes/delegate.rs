@@ -58,7 +58,8 @@ async fn the_application_is_notified_of_a_name_conflict() {
     let node = node.configure(|config| config.name_conflict_resolution = false).start().await.unwrap();
     let builder =
         || builder("twin").tag("role", "web").configure(|config| config.name_conflict_resolution = false);
-    let (first, second) = (builder().start().await.unwrap(), builder().start().await.unwrap());
+    let first = builder().start().await.unwrap();
+    let second = builder().start().await.unwrap();
     join(&first, &node).await.unwrap();
     wait_for_status(&node, "twin", Status::Alive).await;
     // Whether the join counts as a success is not the point here.

@@ -27,7 +27,9 @@ async fn problem(node: &Node, name: &str) -> String {
 #[tokio::test]
 async fn sf_305_service_names_resolve_to_members_and_are_not_cached() {
     let dns = DnsServer::start("127.0.0.1");
-    let (a, b, c) = (start("a").await, start("b").await, asking("c", &dns).await);
+    let a = start("a").await;
+    let b = start("b").await;
+    let c = asking("c", &dns).await;
     let service = "_serf._tcp.cluster.test";
     dns.set("localhost4.test", [Record::address("127.0.0.1")]);
     dns.set(service, [Record::service("localhost4.test", a.local_addr().port())]);
@@ -49,7 +51,8 @@ async fn sf_305_service_names_resolve_to_members_and_are_not_cached() {
 #[tokio::test]
 async fn sf_305_host_names_expand_to_all_their_addresses() {
     let dns = DnsServer::start("127.0.0.1");
-    let (a, c) = (start("a").await, asking("c", &dns).await);
+    let a = start("a").await;
+    let c = asking("c", &dns).await;
     // Nothing listens at the first two addresses, so all must be tried. Aliases are followed.
     let addresses = ["127.0.83.1", "127.0.83.2", "127.0.0.1"].map(Record::address);
     dns.set("members.test", addresses);
@@ -76,7 +79,8 @@ async fn sf_305_host_names_expand_to_all_their_addresses() {
 #[tokio::test]
 async fn sf_305_an_answer_too_long_for_a_packet_comes_by_tcp() {
     let dns = DnsServer::start("127.0.0.1");
-    let (a, c) = (start("a").await, asking("c", &dns).await);
+    let a = start("a").await;
+    let c = asking("c", &dns).await;
     dns.behave(Manner::Truncating);
     dns.set("here.test", [Record::address("127.0.0.1")]);
     dns.set("_serf._tcp.test", [Record::service("here.test", a.local_addr().port())]);
@@ -87,7 +91,8 @@ async fn sf_305_an_answer_too_long_for_a_packet_comes_by_tcp() {
 
 #[tokio::test]
 async fn sf_305_a_server_that_does_not_help_is_passed_over() {
-    let (first, second) = (DnsServer::start("127.0.0.1"), DnsServer::start("127.0.0.1"));
+    let first = DnsServer::start("127.0.0.1");
+    let second = DnsServer::start("127.0.0.1");
     first.behave(Manner::Refusing);
     let a = start("a").await;
     second.set("here.test", [Record::address("127.0.0.1")]);
@@ -99,7 +104,8 @@ async fn sf_305_a_server_that_does_not_help_is_passed_over() {
 /// A lookup must succeed when the system's first server is down, however many hosts the service has.
 #[tokio::test]
 async fn sf_305_hosts_of_a_service_are_looked_up_side_by_side() {
-    let (first, second) = (DnsServer::start("127.0.0.1"), DnsServer::start("127.0.0.1"));
+    let first = DnsServer::start("127.0.0.1");
+    let second = DnsServer::start("127.0.0.1");
     first.behave(Manner::Silent);
     let a = start("a").await;
     let port = a.local_addr().port();
@@ -215,7 +221,8 @@ async fn sf_305_a_node_that_was_cut_off_finds_the_cluster_where_its_name_leads_n
 
 #[tokio::test]
 async fn seeds_can_be_given_later_and_taken_back() {
-    let (a, c) = (start("a").await, start("c").await);
+    let a = start("a").await;
+    let c = start("c").await;
     c.set_seeds([a.local_addr().to_string()]).await;
     wait_for_status(&c, "a", Status::Alive).await;
     let seeds: [&str; 0] = [];

@@ -107,14 +107,17 @@ impl DnsServer {
         let addr = udp.local_addr().unwrap();
         let zone =
             Zone { manner: Manner::Ordinary, names: BTreeMap::new(), failing: Vec::new(), asked: Vec::new() };
-        let (zone, stop) = (Arc::new(Mutex::new(zone)), Arc::new(AtomicBool::new(false)));
+        let zone = Arc::new(Mutex::new(zone));
+        let stop = Arc::new(AtomicBool::new(false));
         let threads = vec![
             thread::spawn({
-                let (zone, stop) = (Arc::clone(&zone), Arc::clone(&stop));
+                let zone = Arc::clone(&zone);
+                let stop = Arc::clone(&stop);
                 move || serve_packets(&udp, &zone, &stop)
             }),
             thread::spawn({
-                let (zone, stop) = (Arc::clone(&zone), Arc::clone(&stop));
+                let zone = Arc::clone(&zone);
+                let stop = Arc::clone(&stop);
                 move || serve_streams(&tcp, &zone, &stop)
             }),
         ];
@@ -202,7 +205,8 @@ fn serve_stream(stream: &mut TcpStream, zone: &Mutex<Zone>) -> std::io::Result<(
 fn answer(question: &[u8], way: &str, zone: &Mutex<Zone>) -> Option<Vec<u8>> {
     let query = Message::from_slice(question).ok()?;
     let asked = query.first_question()?;
-    let (name, rtype) = (asked.qname().to_string(), asked.qtype());
+    let name = asked.qname().to_string();
+    let rtype = asked.qtype();
     let mut zone = lock(zone);
     zone.asked.push(format!("{way} {rtype} {name}"));
     let mut reply = MessageBuilder::new_vec();

@@ -50,7 +50,8 @@ fn service(id: &str, port: i64) -> Service {
 /// Without an address, the node stays as it is.
 async fn register(at: &Node, (node, address): (&str, &str), id: &str, port: i64) {
     let mut registration = Registration::new(ExternalNode::new(node, address));
-    (registration.service, registration.keeps_node) = (Some(service(id, port)), address.is_empty());
+    registration.service = Some(service(id, port));
+    registration.keeps_node = address.is_empty();
     at.services().external().register(registration).await.unwrap();
 }
 
@@ -122,10 +123,8 @@ async fn changes_on_both_sides_of_a_partition_merge() {
 async fn the_services_of_a_dead_machine_can_be_deregistered_and_return_with_it() {
     let disk = Disk::default();
     let a = start("a", &own_address(), &disk).await;
-    let (b, c) = (
-        start("b", "127.0.0.1:0", &Disk::default()).await,
-        start("c", "127.0.0.1:0", &Disk::default()).await,
-    );
+    let b = start("b", "127.0.0.1:0", &Disk::default()).await;
+    let c = start("c", "127.0.0.1:0", &Disk::default()).await;
     for id in ["api", "web"] {
         a.services().register(Service { address: "host".to_owned(), ..service(id, 1) }, &[]).await.unwrap();
     }

@@ -40,7 +40,8 @@ async fn newcomers_do_not_convince_each_other_that_there_are_no_topics() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_cluster_soon_knows_that_it_has_no_topics() {
-    let (net, names) = (Network::new(1), ["a", "b", "c", "d", "e"]);
+    let net = Network::new(1);
+    let names = ["a", "b", "c", "d", "e"];
     let mut nodes = Vec::new();
     for name in names {
         nodes.push(builder(&net, name).seeds(["a"]).start().await.unwrap());

@@ -90,7 +90,8 @@ async fn malformed_streams_do_not_disturb() {
 
 /// A call to Thane's first built-in service, claiming to come from `name`.
 fn call_by(name: &str) -> Vec<u8> {
-    let (mut said, mut framed) = (Vec::new(), Vec::new());
+    let mut said = Vec::new();
+    let mut framed = Vec::new();
     Writer::rpc(&mut said).uint(0_u8).uint(7_u8).uint(1_u8).str(name).bytes(b"hello");
     encode_talk(CALLS_LAYER, &said, &mut framed);
     framed
@@ -99,7 +100,8 @@ fn call_by(name: &str) -> Vec<u8> {
 #[tokio::test]
 async fn a_call_cannot_impersonate_another_member() {
     let start = async |name: &str| builder(name).topics(true).start().await.unwrap();
-    let (a, b) = (start("a").await, start("b").await);
+    let a = start("a").await;
+    let b = start("b").await;
     b.join([a.local_addr().to_string()]).await.unwrap();
     wait_for_status(&a, "b", Status::Alive).await;
     let mut questions = a.answer_calls(1);
@@ -120,7 +122,8 @@ async fn a_call_cannot_impersonate_another_member() {
     ] {
         let mut stream = TcpStream::connect(a.local_addr()).await.unwrap();
         stream.write_all(&call_by(name)).await.unwrap();
-        let (mut answer, mut read) = (Vec::new(), [0; 1024]);
+        let mut answer = Vec::new();
+        let mut read = [0; 1024];
         while !String::from_utf8_lossy(&answer).contains(why) {
             let count = in_time(why, stream.read(&mut read)).await.unwrap();
             assert!(count > 0, "{:?}", String::from_utf8_lossy(&answer));

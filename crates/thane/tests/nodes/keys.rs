@@ -51,7 +51,8 @@ fn all_of(report: &KeyReport, nodes: usize) {
 #[tokio::test]
 async fn three_nodes_change_their_key_and_their_files() {
     let directory = Directory::new("rotation");
-    let (old, new) = (key(1), key(2));
+    let old = key(1);
+    let new = key(2);
     let mut nodes = Vec::new();
     let mut files = Vec::new();
     for name in ["a", "b", "c"] {
@@ -95,7 +96,8 @@ async fn three_nodes_change_their_key_and_their_files() {
 
 #[tokio::test]
 async fn a_key_that_a_member_is_missing_is_not_used_and_the_member_is_named() {
-    let (old, new) = (key(1), key(2));
+    let old = key(1);
+    let new = key(2);
     let both = thane::Keyring::new([old.clone(), new.clone()]);
     let a = builder("a").keyring(both.clone()).start().await.unwrap();
     let b = builder("b").keyring(both).start().await.unwrap();
@@ -115,7 +117,8 @@ async fn a_key_that_a_member_is_missing_is_not_used_and_the_member_is_named() {
 
 #[tokio::test]
 async fn a_key_that_a_member_still_uses_is_not_removed_and_the_member_is_named() {
-    let (old, new) = (key(1), key(2));
+    let old = key(1);
+    let new = key(2);
     let changed = thane::Keyring::new([new.clone(), old.clone()]);
     let a = builder("a").keyring(changed.clone()).start().await.unwrap();
     let b = builder("b").keyring(changed).start().await.unwrap();

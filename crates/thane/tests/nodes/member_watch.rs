@@ -23,7 +23,8 @@ async fn set_role(node: &Node, role: &str) {
 #[tokio::test(start_paused = true)]
 async fn the_list_follows_tags_leaves_and_failures() {
     let [a, b, c] = cluster_on(&Network::new(1), ["a", "b", "c"]).await;
-    let (mut all, mut databases) = (a.watch_members(&[]), a.watch_members(&[("role", "db")]));
+    let mut all = a.watch_members(&[]);
+    let mut databases = a.watch_members(&[("role", "db")]);
     assert_eq!(names(&all.changed().await.unwrap()), ["a", "b", "c"]);
     assert!(databases.changed().await.unwrap().is_empty());
 

@@ -9,7 +9,8 @@ use super::{Network, builder, cluster_on, event, in_time, start};
 
 /// Makes a node respond to every query with its own name.
 fn answering(node: &Node) {
-    let (mut events, name) = (node.events(), node.name().to_owned());
+    let mut events = node.events();
+    let name = node.name().to_owned();
     tokio::spawn(async move {
         while let Some(event) = events.next().await {
             if let Event::Query(query) = event {
@@ -21,7 +22,8 @@ fn answering(node: &Node) {
 
 /// Collects the acks and the responses.
 async fn all(mut replies: QueryReplies) -> (BTreeSet<String>, BTreeSet<String>) {
-    let (mut acks, mut responses) = (BTreeSet::new(), BTreeSet::new());
+    let mut acks = BTreeSet::new();
+    let mut responses = BTreeSet::new();
     in_time("the query ends", async {
         while let Some(reply) = replies.next().await {
             match reply {

@@ -25,7 +25,8 @@ async fn a_replay_makes_the_same_decisions_for_the_same_reasons() {
     let path = directory.path("trace");
     let key = Key::new(&[7; 32]).unwrap();
     let secret = |name| builder(name).key(key.clone());
-    let (b, c) = (secret("b").start().await.unwrap(), secret("c").start().await.unwrap());
+    let b = secret("b").start().await.unwrap();
+    let c = secret("c").start().await.unwrap();
     let recorded = secret("a").record(&path).snapshot_path(directory.path("snapshot"));
     let (a, mut events) = recorded.start_with_events().await.unwrap();
     a.join([b.local_addr().to_string(), c.local_addr().to_string()]).await.unwrap();

@@ -14,12 +14,14 @@ async fn a_host_is_found_past_a_dead_server_and_failing_domains() {
     if !entered(module_path!(), "a_host_is_found_past_a_dead_server_and_failing_domains") {
         return;
     }
-    let (dead, dns) = (DnsServer::start_at("127.0.0.53:53"), DnsServer::start_at("127.0.0.54:53"));
+    let dead = DnsServer::start_at("127.0.0.53:53");
+    let dns = DnsServer::start_at("127.0.0.54:53");
     dead.behave(Manner::Silent);
     dns.fail("one.test");
     dns.set("seed.three.test", [Record::address("127.0.0.1")]);
     set_resolv_conf("nameserver 127.0.0.53\nnameserver 127.0.0.54\nsearch one.test two.test three.test\n");
-    let (a, c) = (start("a").await, start("c").await);
+    let a = start("a").await;
+    let c = start("c").await;
     let seed = format!("seed:{}", a.local_addr().port());
     // The first attempt may time out; the second reuses the result that the system has found by then.
     let joined = in_time("a join through a short name", async {
@@ -37,10 +39,12 @@ async fn a_service_is_found_past_a_dead_server_and_failing_domains() {
     if !entered(module_path!(), "a_service_is_found_past_a_dead_server_and_failing_domains") {
         return;
     }
-    let (dead, dns) = (DnsServer::start_at("127.0.0.53:53"), DnsServer::start_at("127.0.0.54:53"));
+    let dead = DnsServer::start_at("127.0.0.53:53");
+    let dns = DnsServer::start_at("127.0.0.54:53");
     dead.behave(Manner::Silent);
     dns.fail("one.test");
-    let (a, c) = (start("a").await, start("c").await);
+    let a = start("a").await;
+    let c = start("c").await;
     dns.set("here.test", [Record::address("127.0.0.1")]);
     dns.set("_serf.three.test", [Record::service("here.test", a.local_addr().port())]);
     set_resolv_conf(
@@ -65,7 +69,8 @@ fn a_silent_server_delays_neither_blocking_tasks_nor_a_join_to_a_resolved_seed()
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap();
     runtime.block_on(async {
-        let (a, c) = (start("a").await, start("c").await);
+        let a = start("a").await;
+        let c = start("c").await;
         let names = ["one.test", "two.test", "three.test"].map(|name| {
             tokio::spawn(async move {
                 tokio::time::timeout(Duration::from_secs(60), thane::look_up(name, 1)).await

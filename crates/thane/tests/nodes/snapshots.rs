@@ -11,7 +11,8 @@ use super::{builder, event, eventually, own_address, start, wait_for_status};
 async fn first_life(name: &str, directory: &Directory) -> (Node, impl Fn() -> Builder) {
     let path = directory.path(name);
     let first = builder(name).bind(own_address()).snapshot_path(&path).start().await.unwrap();
-    let (name, addr) = (name.to_owned(), first.local_addr().to_string());
+    let name = name.to_owned();
+    let addr = first.local_addr().to_string();
     (first, move || builder(&name).bind(addr.clone()).snapshot_path(&path))
 }
 

@@ -132,7 +132,8 @@ async fn a_production_builder_needs_no_changes() {
         let builder = Node::builder().test_network(&net).name(name).bind("0.0.0.0:7000").advertise("eth9");
         builder.own_thread().seeds(["a:7000", "unknown.example"]).start().await.unwrap()
     };
-    let (b, _a) = (start("b").await, start("a").await);
+    let b = start("b").await;
+    let _a = start("a").await;
     b.joined(MINUTE).await.unwrap();
 }
 

@@ -26,7 +26,8 @@ async fn failures(typed_errors: bool) -> Vec<CommandError> {
 async fn failures_are_typed_only_on_request_and_keep_their_messages() {
     use ErrorKind::{Conflict, Invalid, NotFound, Unavailable};
 
-    let (plain, typed) = (failures(false).await, failures(true).await);
+    let plain = failures(false).await;
+    let typed = failures(true).await;
     let kinds: Vec<_> = typed.iter().map(CommandError::kind).collect();
     assert_eq!(kinds, [NotFound, Conflict, Invalid, Invalid, Unavailable]);
     let as_before: Vec<_> = typed.iter().map(|error| CommandError::Layer(error.to_string())).collect();

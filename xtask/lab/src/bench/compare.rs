@@ -60,7 +60,8 @@ struct Results {
 
 pub(super) fn run(serf: &Path, thane: &Path, wishes: &Wishes) -> Result<Outcome> {
     succeeds_quietly(Command::new("ip").args(["link", "set", "lo", "up"]))?;
-    let (mut results, started) = (Results::default(), Instant::now());
+    let mut results = Results::default();
+    let started = Instant::now();
     if wishes.parts.contains(&Part::Start) {
         starts(serf, thane, wishes, &mut results)?;
     }
@@ -120,7 +121,8 @@ fn idle(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> Re
 }
 
 fn rate(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> Result<()> {
-    let (began, agents) = (Instant::now(), wishes.agents.unwrap_or(RATE_AGENTS));
+    let began = Instant::now();
+    let agents = wishes.agents.unwrap_or(RATE_AGENTS);
     for _round in 0..wishes.rounds.unwrap_or(1) {
         for kind in &wishes.kinds {
             println!(
@@ -142,7 +144,8 @@ fn side_by_side(serf: &Path, thane: &Path, wishes: &Wishes, agents: usize) -> Re
 }
 
 fn kills(serf: &Path, thane: &Path, wishes: &Wishes, results: &mut Results) -> Result<()> {
-    let (began, agents) = (Instant::now(), wishes.agents.unwrap_or(KILLS_AGENTS));
+    let began = Instant::now();
+    let agents = wishes.agents.unwrap_or(KILLS_AGENTS);
     let kills = wishes.rounds.unwrap_or(KILLS);
     println!("==> killing {kills} members in each of the concurrent clusters of {agents} agents");
     let mut clusters = side_by_side(serf, thane, wishes, agents)?;

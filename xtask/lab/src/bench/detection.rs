@@ -133,7 +133,8 @@ fn start(serf: &Path, thane: &Path, agents: usize, logs: &Path) -> Result<Vec<Cl
         let mut herd = Herd::start(&programs, Place::loopback(number as u8), logs.as_deref())?;
         herd.wait_for_all(PATIENCE).with_context(|| format!("in the {kind} cluster"))?;
         println!("    {kind}: membership is complete");
-        let (killed, paused) = (Times::default(), Times::default());
+        let killed = Times::default();
+        let paused = Times::default();
         clusters.push(Cluster { kind, herd, killed, paused, alarms: Vec::new(), others_told: 0 });
     }
     Ok(clusters)

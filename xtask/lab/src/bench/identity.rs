@@ -42,8 +42,10 @@ const TARGETS: [(What, &str, Target); 4] = [
 ];
 
 pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
-    let (agents, joiners) = (arguments.value("--agents", 50)?, arguments.value("--joiners", 200)?);
-    let (rounds, program) = (arguments.value("--rounds", 3)?, arguments.value("--program", String::new())?);
+    let agents = arguments.value("--agents", 50)?;
+    let joiners = arguments.value("--joiners", 200)?;
+    let rounds = arguments.value("--rounds", 3)?;
+    let program = arguments.value("--program", String::new())?;
     arguments.finish()?;
     ensure!(rounds > 0 && agents > 2 && joiners > 1, "this needs at least 1 round, 3 agents and 2 joiners");
     if let Some([program]) = namespaces::programs().as_deref() {
@@ -99,7 +101,8 @@ fn flags(kind: Kind, identity: &[String]) -> Extra {
 
 /// Returns the time from the start of the command until every other member has logged that the victim has left.
 fn revoke(cluster: &mut Cluster, operator: &Operator) -> Result<Duration> {
-    let (victim, since) = (cluster.herd.len() - 1, Instant::now());
+    let victim = cluster.herd.len() - 1;
+    let since = Instant::now();
     cluster.herd.ask(0, &["identity", "revoke", &operator.key_flag(), &name(victim)])?;
     let (_, last) = cluster.herd.wait_for_others(victim, &herd::What::Left(name(victim)), PATIENCE)?;
     Ok(last.duration_since(since))
@@ -111,7 +114,9 @@ fn report(figures: &Figures) -> Result<bool> {
     let mut held = true;
     for figure in figures.iter() {
         let [keyed, identified] = KINDS.map(|kind| figure.summary(kind).context("a cluster has no samples"));
-        let (keyed, identified, what) = (keyed?, identified?, figure.what);
+        let keyed = keyed?;
+        let identified = identified?;
+        let what = figure.what;
         let verdict = TARGETS.iter().find(|(targeted, ..)| *targeted == what).map(|(_, target, is_met)| {
             held &= is_met(keyed, identified);
             format!("{target}{}", if is_met(keyed, identified) { "" } else { ": MISSED" })

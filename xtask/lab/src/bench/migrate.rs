@@ -47,7 +47,8 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
 impl Lab {
     fn compare(&self) -> Result<()> {
         println!("==> writing {} keys of {} bytes to Consul", self.keys, VALUE.len());
-        let (source, _consul) = (self.place.ip(0), self.start_consul()?);
+        let source = self.place.ip(0);
+        let _consul = self.start_consul()?;
         let from = format!("-from={source}:{PORT}");
         let file = self.directory.join("keys.json");
         let export = timed(self.consul(source).args(["kv", "export"]).stdout(File::create(&file)?))?;
@@ -96,7 +97,8 @@ impl Lab {
 
     /// Starts an agent, and waits until it accepts writes to `/v1/kv`.
     fn start(&self, program: &Path, number: usize, flags: &[&str]) -> Result<Killed> {
-        let (ip, data) = (self.place.ip(number), self.directory.join(number.to_string()));
+        let ip = self.place.ip(number);
+        let data = self.directory.join(number.to_string());
         let mut command = tied_to_us(program);
         command.args(["agent", "-node=a", &format!("-bind={ip}"), &format!("-data-dir={}", data.display())]);
         let agent =

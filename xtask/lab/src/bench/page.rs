@@ -62,7 +62,9 @@ fn table(figures: &Figures) -> String {
         for kind in Kind::ALL {
             match figure.summary(kind) {
                 Some(it) => {
-                    let (median, least, most) = (short(it.median), short(it.least), short(it.most));
+                    let median = short(it.median);
+                    let least = short(it.least);
+                    let most = short(it.most);
                     _ = write!(out, "<td>{median} <span class=\"soft\">({least}–{most})</span>");
                 }
                 None => out.push_str("<td>–"),

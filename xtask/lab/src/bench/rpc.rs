@@ -104,9 +104,11 @@ impl Link {
 
     /// Sends `members` requests back to back for `span`, and returns the responses per second.
     pub(super) fn members_a_second(&mut self, span: Duration) -> Result<f64> {
-        let (mut request, mut answers) = (Vec::new(), ValueDecoder::new());
+        let mut request = Vec::new();
+        let mut answers = ValueDecoder::new();
         let mut buffer = vec![0; BUFFER_BYTES];
-        let (started, mut calls) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut calls = 0;
         while started.elapsed() < span {
             self.seq += 1;
             request.clear();

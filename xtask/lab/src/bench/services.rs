@@ -105,7 +105,8 @@ async fn registrations(cluster: &Cluster) -> Result<(f64, f64)> {
     let mut there = Http::connect(cluster.answers()).await?;
     // Both systems are slower just after startup.
     sleep(Duration::from_secs(3)).await;
-    let (mut seen, mut woken) = (Vec::new(), Vec::new());
+    let mut seen = Vec::new();
+    let mut woken = Vec::new();
     for round in 0..REPEATS {
         let name = format!("new-{round}");
         let path = health(&name);
@@ -170,12 +171,14 @@ async fn costs(cluster: &Cluster) -> Result<Costs> {
     sleep(Duration::from_secs(2)).await;
     let memory = cluster.memory_of_registering()?;
 
-    let (before, until) = (cluster.cpu_time()?, Instant::now() + TIME);
+    let before = cluster.cpu_time()?;
+    let until = Instant::now() + TIME;
     let mut work = JoinSet::new();
     for _ in 0..ASKING {
         let mut http = Http::connect(cluster.answers()).await?;
         work.spawn(async move {
-            let (mut count, path) = (0_u32, health("s5"));
+            let mut count = 0_u32;
+            let path = health("s5");
             while Instant::now() < until {
                 ensure!(!http.get(&path).await?.is_empty(), "a service is missing");
                 count += 1;
@@ -185,7 +188,8 @@ async fn costs(cluster: &Cluster) -> Result<Costs> {
     }
     let health = cluster.cost_of_each(before, total(work).await?)?;
 
-    let (before, until) = (cluster.cpu_time()?, Instant::now() + TIME);
+    let before = cluster.cpu_time()?;
+    let until = Instant::now() + TIME;
     let mut work = JoinSet::new();
     for _ in 0..ASKING {
         work.spawn(ask_dns(cluster.answers(), "s5.service.consul", until));
@@ -232,7 +236,8 @@ async fn crowd(cluster: &Cluster) -> Result<Crowd> {
     let memory = cluster.memory()? - before;
     let begun = Instant::now();
     here.register("busy", &json!({ "Name": "busy", "Tags": ["new"] })).await?;
-    let (mut answered, mut last) = (BTreeSet::new(), begun);
+    let mut answered = BTreeSet::new();
+    let mut last = begun;
     while let Some(answer) = timeout(PATIENCE, work.join_next()).await? {
         let (client, answer, at) = answer??;
         ensure!(at > begun && answer.contains("new"), "a query returned without a change");

@@ -9,7 +9,8 @@ use thane_sim::SimRng;
 pub(super) fn measure(program: &Path, course: Course, logs: Option<&Path>) -> Result<Measured> {
     let mut herd = Herd::start(&vec![program; course.agents], Place::loopback(0), logs)?;
     herd.wait_for_all(PATIENCE)?;
-    let (mut rng, mut measured) = (SimRng::new(course.seed, "calibrate", 0), Measured::default());
+    let mut rng = SimRng::new(course.seed, "calibrate", 0);
+    let mut measured = Measured::default();
     thread::sleep(SETTLE);
     for number in 0..course.events {
         send(&mut herd, rng.below(course.agents), number, &mut measured)?;
@@ -29,7 +30,8 @@ fn send(herd: &mut Herd, sender: usize, number: usize, measured: &mut Measured) 
     let event = format!("calibrate-{number}");
     // Disable coalescing, which would delay the event.
     herd.ask(sender, &["event", "-coalesce=false", &event])?;
-    let (what, agents) = (What::Event(event), herd.len());
+    let what = What::Event(event);
+    let agents = herd.len();
     herd.wait(PATIENCE, |news| times(news, &what).len() == agents)
         .context("an event did not reach every member")?;
     let times = times(&herd.take_news(), &what);

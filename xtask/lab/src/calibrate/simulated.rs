@@ -48,7 +48,8 @@ pub(super) fn measure(course: Course) -> Result<Measured> {
     let mut world = World::observed(course.seed, quality, Diary::default());
     let hosts: Vec<HostId> = (0..course.agents).map(|agent| world.add_lan_host(&name(agent))).collect();
     world.start_as_cluster(&hosts);
-    let (mut rng, mut measured) = (SimRng::new(course.seed, "calibrate", 1), Measured::default());
+    let mut rng = SimRng::new(course.seed, "calibrate", 1);
+    let mut measured = Measured::default();
     world.run_for(SETTLE);
     for number in 0..course.events {
         let event = format!("calibrate-{number}");

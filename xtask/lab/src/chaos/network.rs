@@ -47,7 +47,8 @@ pub(crate) fn build(agents: usize) -> Result<()> {
     let mut script = String::from("set -e\nmount -t tmpfs tmpfs /run\nmkdir /run/netns\n");
     script.push_str("ip link set lo up\nip link add bridge type bridge\nip link set bridge up\n");
     for agent in 0..agents {
-        let (namespace, ip) = (name(agent), PLACE.ip(agent));
+        let namespace = name(agent);
+        let ip = PLACE.ip(agent);
         _ = writeln!(script, "ip netns add {namespace}");
         _ = writeln!(script, "ip link add port{agent} type veth peer name eth0 netns {namespace}");
         _ = writeln!(script, "ip link set port{agent} master bridge up");
@@ -115,7 +116,8 @@ pub(crate) fn lift_download_limit(agent: usize) -> Result<()> {
 /// The number of bytes that an agent has sent, including packet headers.
 pub(crate) fn bytes_sent(agent: usize) -> Result<u64> {
     // The first column counts the bytes that the bridge's port has received.
-    let (interfaces, port) = (fs::read_to_string("/proc/self/net/dev")?, format!("port{agent}:"));
+    let interfaces = fs::read_to_string("/proc/self/net/dev")?;
+    let port = format!("port{agent}:");
     let columns = interfaces.lines().find_map(|line| line.trim_start().strip_prefix(&port));
     columns
         .and_then(|columns| columns.split_whitespace().next()?.parse().ok())

@@ -112,7 +112,8 @@ pub(super) fn run(serf: &Path, thane: &Path, wishes: &Wishes) -> Result<Outcome>
 
 impl Chaos {
     fn all_phases(&mut self, wishes: &Wishes) -> Result<()> {
-        let (agents, spell) = (self.agents, wishes.spell);
+        let agents = self.agents;
+        let spell = wishes.spell;
         self.phase("no faults", MayFail::Nobody, Self::events_reach_all)?;
         self.phase(&format!("20 % of all packets are lost, for {spell:?}"), MayFail::Anybody, |run| {
             for agent in 0..agents {
@@ -166,8 +167,10 @@ impl Chaos {
     ) -> Result<()> {
         println!("==> {}. {title}", self.done.len() + 1);
         self.look();
-        (self.may_fail, self.told_failed) = (may_fail, 0);
-        let (begun, wrong_before) = (Instant::now(), self.wrong.len());
+        self.may_fail = may_fail;
+        self.told_failed = 0;
+        let begun = Instant::now();
+        let wrong_before = self.wrong.len();
         fault(self)?;
         for agent in 0..self.agents {
             network::set(agent, None)?;
@@ -272,7 +275,8 @@ impl Chaos {
                 (0..self.agents).filter(|agent| !self.stopped.contains(agent)).collect();
             let alive = self.witness.ask_all(&self.herd, &running)?;
             self.look();
-            let (least, most) = (alive.iter().min().unwrap_or(&0), alive.iter().max().unwrap_or(&0));
+            let least = alive.iter().min().unwrap_or(&0);
+            let most = alive.iter().max().unwrap_or(&0);
             println!(
                 "    {:3.0} s: agents list {least} to {most} of {} members as alive; {} failures were reported",
                 begun.elapsed().as_secs_f64(),
@@ -314,14 +318,16 @@ impl Chaos {
 
     /// Waits until every agent lists all agents as alive, and returns how long that took.
     fn all_agree(&mut self) -> Result<Option<Duration>> {
-        let (begun, all) = (Instant::now(), (0..self.agents).collect::<Vec<_>>());
+        let begun = Instant::now();
+        let all = (0..self.agents).collect::<Vec<_>>();
         loop {
             let alive = self.witness.ask_all(&self.herd, &all)?;
             let Some(dissenter) = alive.iter().position(|alive| *alive != self.agents) else {
                 return Ok(Some(begun.elapsed()));
             };
             if begun.elapsed() > PATIENCE {
-                let (who, lists) = (name(dissenter), alive[dissenter]);
+                let who = name(dissenter);
+                let lists = alive[dissenter];
                 let all = self.agents;
                 self.wrong.push(format!("after {PATIENCE:?} {who} lists {lists} of {all} members as alive"));
                 return Ok(None);
@@ -362,7 +368,8 @@ impl Chaos {
         );
         println!("==> {:>6} {:>11} {:>9} {:>6}  phase", "took", "told failed", "agreed", "wrong");
         for done in &self.done {
-            let (took, agreed) = (done.took.as_secs_f64(), done.agreed());
+            let took = done.took.as_secs_f64();
+            let agreed = done.agreed();
             println!(
                 "    {took:5.0}s {:>11} {agreed:>9} {:>6}  {}",
                 done.told_failed, done.wrong, done.title

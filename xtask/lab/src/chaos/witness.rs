@@ -66,7 +66,8 @@ impl Witness {
             Box::new(NobodyIsGivenUp::default()),
             Box::new(WithinLimits::default()),
         ];
-        let (client, listeners) = (client.to_owned(), BTreeMap::new());
+        let client = client.to_owned();
+        let listeners = BTreeMap::new();
         let started = Instant::now();
         Self { client, started, rules, listeners, heard, teller, seen: 0, wrong: Vec::new() }
     }
@@ -100,7 +101,8 @@ impl Witness {
         let mut listener = Killed(listen.spawn().context("cannot start the event listener")?);
         let stream = listener.0.stdout.take().context("the listener's stdout is piped")?;
         self.listeners.insert(agent, (life, listener));
-        let (teller, process) = (self.teller.clone(), self.process(agent));
+        let teller = self.teller.clone();
+        let process = self.process(agent);
         thread::spawn(move || read(stream, process, &teller));
         self.show(process, &Observation::Started { name: name(agent), limits: LIMITS });
         Ok(())

@@ -154,7 +154,8 @@ async fn failover(program: &Path, rounds: usize) -> Result<()> {
         herd.revive(leader)?;
     }
     pauses.sort_unstable();
-    let (median, p99): (Duration, Duration) = (pauses[rounds / 2], pauses[rounds * 99 / 100]);
+    let median: Duration = pauses[rounds / 2];
+    let p99: Duration = pauses[rounds * 99 / 100];
     println!(
         "    publishing resumes after {:.2} s (median), {:.2} s at most",
         median.as_secs_f64(),

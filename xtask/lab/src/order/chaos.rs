@@ -135,7 +135,8 @@ async fn inject_all(
     options: &Options,
     fired: &mut BTreeMap<Kind, usize>,
 ) -> Result<()> {
-    let (started, mut rng) = (Instant::now(), SimRng::new(options.seed, "faults", 0));
+    let started = Instant::now();
+    let mut rng = SimRng::new(options.seed, "faults", 0);
     loop {
         let mut remaining = options.plan.clone();
         while !remaining.is_empty() {

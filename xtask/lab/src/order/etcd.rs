@@ -33,8 +33,8 @@ pub(super) fn start(program: &Path, folder: &Path, ips: &[Ipv4Addr]) -> Result<V
     let mut servers: Vec<Killed> = Vec::new();
     for (at, ip) in ips.iter().enumerate() {
         let mut command = tied_to_us(program);
-        let (client, peer): (String, String) =
-            (format!("http://{ip}:{CLIENT_PORT}"), format!("http://{ip}:{PEER_PORT}"));
+        let client: String = format!("http://{ip}:{CLIENT_PORT}");
+        let peer: String = format!("http://{ip}:{PEER_PORT}");
         command.arg(format!("--name=etcd-{at}")).arg("--data-dir").arg(folder.join(format!("etcd-{at}")));
         command
             .arg(format!("--listen-client-urls={client}"))

@@ -59,7 +59,8 @@ impl Http {
         let request = request.header("host", &self.host).header("x-consul-token", TOKEN);
         self.requests.ready().await?;
         let response = self.requests.send_request(request.body(Full::from(body))?).await?;
-        let (status, index) = (response.status(), response.headers().get("x-consul-index"));
+        let status = response.status();
+        let index = response.headers().get("x-consul-index");
         let index = index.and_then(|index| index.to_str().ok()?.parse().ok()).unwrap_or_default();
         Ok(Response { status, index, body: response.into_body().collect().await?.to_bytes() })
     }

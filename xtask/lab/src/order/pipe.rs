@@ -48,7 +48,8 @@ impl Pipe {
     }
 
     async fn send(&self, command: Command, encode: impl FnOnce(u64, &mut Vec<u8>)) -> Result<Response> {
-        let (seq, mut bytes) = (SEQ.fetch_add(1, Ordering::Relaxed), Vec::new());
+        let seq = SEQ.fetch_add(1, Ordering::Relaxed);
+        let mut bytes = Vec::new();
         encode(seq, &mut bytes);
         let (respond, response) = oneshot::channel();
         _ = self.0.send(Call { seq, command, bytes, respond });
@@ -59,7 +60,8 @@ impl Pipe {
 }
 
 async fn exchange(mut link: Link, mut queued: mpsc::UnboundedReceiver<Call>) -> Result<()> {
-    let (mut in_flight, mut calls) = (BTreeMap::new(), Vec::new());
+    let mut in_flight = BTreeMap::new();
+    let mut calls = Vec::new();
     loop {
         tokio::select! {
             count = queued.recv_many(&mut calls, 1024) => {

@@ -49,7 +49,8 @@ pub(super) fn sample(site: &Site, agents: &[Agent], round: u32, idle: Duration) 
     }
     sample.extend(after[0].sizes().map(|(name, value)| (format!("table: {name}"), value)));
 
-    let (started, probe) = (Instant::now(), site.start_visitor(FIRST_PROBE + round)?);
+    let started = Instant::now();
+    let probe = site.start_visitor(FIRST_PROBE + round)?;
     wait_until_loaded(&probe)?;
     sample.insert("join: time, ms".to_owned(), started.elapsed().as_secs_f64() * 1e3);
     // Older messages and signing keys arrive after the member is ready.
@@ -145,7 +146,8 @@ impl Figures {
 /// Returns the mean of the values and the slope of the least-squares line, or `None` for fewer than two points.
 fn fit(points: &[(f64, f64)]) -> Option<(f64, f64)> {
     let mean = |of: &dyn Fn(&(f64, f64)) -> f64| points.iter().map(of).sum::<f64>() / points.len() as f64;
-    let (mean_x, mean_y) = (mean(&|(x, _)| *x), mean(&|(_, y)| *y));
+    let mean_x = mean(&|(x, _)| *x);
+    let mean_y = mean(&|(_, y)| *y);
     let slope = mean(&|(x, y)| (x - mean_x) * (y - mean_y)) / mean(&|(x, _)| (x - mean_x).powi(2));
     (points.len() > 1).then_some((mean_y, slope))
 }

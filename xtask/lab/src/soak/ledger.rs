@@ -111,7 +111,8 @@ impl Ledger {
 
 /// Returns the payloads that an agent retains in a topic.
 pub(super) fn messages(agent: &Agent, topic: &str) -> Result<BTreeSet<String>> {
-    let (mut payloads, mut cursor) = (BTreeSet::new(), "oldest".to_owned());
+    let mut payloads = BTreeSet::new();
+    let mut cursor = "oldest".to_owned();
     loop {
         let page =
             agent.api(Method::GET, &format!("topics/{topic}/messages?from={cursor}&count=1000"), "")?;

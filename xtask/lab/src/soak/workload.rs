@@ -75,7 +75,9 @@ impl<'a> Workload<'a> {
     /// Brings back the visitors that are away, and runs everything else for this long.
     pub(super) fn run(&mut self, agents: &[Agent], duration: Duration) -> Vec<Receipt> {
         let returning = std::mem::take(&mut self.away);
-        let (this, tally, until) = (&*self, self.tally, Instant::now() + duration);
+        let this = &*self;
+        let tally = self.tally;
+        let until = Instant::now() + duration;
         let receipts = Mutex::new(Vec::new());
         let record =
             |number, receipt| receipts.lock().unwrap_or_else(PoisonError::into_inner).push((number, receipt));
@@ -196,7 +198,8 @@ pub(super) fn wait_until_loaded(visitor: &Agent) -> Result<()> {
 fn wait_until_replicated(visitor: &Agent, witness: &Agent) {
     let count =
         |agent: &Agent| Ok::<_, anyhow::Error>(agent.api(Method::GET, COUNTER, "")?["counter"].as_u64());
-    let (name, counted) = (&visitor.name, count(visitor).unwrap_or_default());
+    let name = &visitor.name;
+    let counted = count(visitor).unwrap_or_default();
     _ = wait_for(PATIENCE / 3, || {
         witness.api(Method::GET, &format!("kv/{KEPT}{name}"), "")?;
         ensure!(count(witness)? >= counted && super::ledger::messages(witness, PLAIN)?.contains(name));

@@ -110,9 +110,11 @@ async fn measure<P: Peer>() -> Result<Figures> {
     tokio::time::sleep(span).await;
     let idle = sent(&nodes).await - before;
 
-    let (before, mut took) = (sent(&nodes).await, Vec::new());
+    let before = sent(&nodes).await;
+    let mut took = Vec::new();
     for number in 0..CHANGES {
-        let (key, value) = (format!("change/{number:05}"), value(number));
+        let key = format!("change/{number:05}");
+        let value = value(number);
         let begun = Instant::now();
         nodes[number % NODES].write(vec![(key.clone(), value.clone())]).await?;
         took.push(until(&nodes, async |node: &P| node.has(&key, &value).await).await?);

@@ -127,7 +127,8 @@ fn a_dashboard_sees_the_cluster_but_no_keys() {
     let token = agent.token("viewer", r#"operator = "read""#);
     agent.as_root("kv put passwords/db 1");
     let page = |token: &str| {
-        let (mut stream, mut events) = (agent.send(token, "GET thane/ui/events?wait=0"), String::new());
+        let mut stream = agent.send(token, "GET thane/ui/events?wait=0");
+        let mut events = String::new();
         assert_eq!(Response::read(&mut stream).status, 200);
         stream.read_to_string(&mut events).unwrap();
         events + &agent.http(token, "GET thane/ui/keys").body

@@ -18,7 +18,8 @@ fn query_rules_guard_definitions_and_service_rules_filter_results() {
         assert_eq!(response.status, 200, "{response:?}");
         serde_json::from_str::<Value>(&response.body).unwrap()["ID"].as_str().unwrap().to_owned()
     };
-    let (own, other) = (create(&author, "app-web", ""), create(ROOT, "ops-web", &reader));
+    let own = create(&author, "app-web", "");
+    let other = create(ROOT, "ops-web", &reader);
 
     agent.check(
         &author,

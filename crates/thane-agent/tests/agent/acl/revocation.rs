@@ -94,7 +94,8 @@ fn expiry_and_a_narrower_policy_apply_to_waiting_requests() {
 fn a_reload_replaces_the_root_token_but_never_removes_it() {
     let operator = Operator::new("root");
     let agent = operator.start("a", 223, &json!({ "acl": false }));
-    let (mut idle, mut stream) = (agent.rpc(ROOT), agent.rpc(ROOT));
+    let mut idle = agent.rpc(ROOT);
+    let mut stream = agent.rpc(ROOT);
     stream.ask(3, &Request::Stream { filter: "*".to_owned(), immediate: true }, 1);
 
     agent.as_root("topics create deploys");
@@ -120,7 +121,8 @@ fn a_removed_operator_key_never_widens_a_token() {
     let operator = Operator::new("rekey");
     let agent = operator.start("a", 208, &json!({}));
     let keygen = |file: &str| agent.as_root(&format!("operator keygen {file}")).trim().to_owned();
-    let (old, new) = (keygen("old.key"), keygen("new.key"));
+    let old = keygen("old.key");
+    let new = keygen("new.key");
     let trust = |keys: &[&str]| agent.reload(ROOT, &json!({ "operator_public_keys": keys }));
     let set_limits = |key: &str, rules: &str| {
         std::fs::write(operator.directory.join("limits.hcl"), rules).unwrap();

@@ -31,10 +31,8 @@ fn a_query_names_only_the_members_that_the_token_may_read() {
     let blind = agent.token("blind", rules);
     let reader = agent.token("reader", &format!(r#"{rules} node "canary" {{ policy = "read" }}"#));
     for (token, is_named) in [(&blind, false), (&reader, true)] {
-        let (over_rpc, over_http) = (
-            agent.run(token, "query -timeout=20s uptime").unwrap(),
-            agent.http(token, "POST thane/queries/uptime?timeout=20s").body,
-        );
+        let over_rpc = agent.run(token, "query -timeout=20s uptime").unwrap();
+        let over_http = agent.http(token, "POST thane/queries/uptime?timeout=20s").body;
         for output in [over_rpc, over_http] {
             assert!(output.contains("long") && output.contains("canary") == is_named, "{output}");
         }

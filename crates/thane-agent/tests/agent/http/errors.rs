@@ -72,7 +72,8 @@ fn errors_name_their_kind_and_their_code() {
 fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() {
     let folders = Folders::new("http-quorum");
     let voter = |last, name: &str, join: &[&str]| {
-        let (node, data) = (format!("-node={name}"), format!("-data-dir={}", folders.of(name)));
+        let node = format!("-node={name}");
+        let data = format!("-data-dir={}", folders.of(name));
         Served::start(last, &[&[&node, &data, "-order-voters=a,b"], join].concat())
     };
     let a = voter(32, "a", &[]);
@@ -135,7 +136,8 @@ fn the_rpc_sends_kinds_only_to_clients_that_ask_for_them() {
     let message = r#"no member is named "nobody""#;
     assert_eq!(agent.client().ask(2, &explain, 1), [json!({"Error": message, "Seq": 2})]);
 
-    let (mut client, mut handshake) = (agent.connect(), Vec::new());
+    let mut client = agent.connect();
+    let mut handshake = Vec::new();
     encode_typed_handshake(1, &mut handshake);
     client.send(&handshake);
     assert_eq!(client.take(1), [json!({"Error": "", "Seq": 1})]);

@@ -25,7 +25,8 @@ impl Served {
 fn a_backup_has_external_services_and_prepared_queries_and_the_store_does_not() {
     let folders = Folders::new("backup-catalog");
     std::fs::create_dir_all(folders.of("")).unwrap();
-    let (a, file) = (Served::start(232, &["-node=a"]), folders.of("backup"));
+    let a = Served::start(232, &["-node=a"]);
+    let file = folders.of("backup");
     a.register_external("db");
     assert_eq!(said(&a.agent, &["kv", "export"]), (true, String::new()));
     assert_eq!(a.ask_with("DELETE", "/v1/kv/?recurse", "", "").status, 200);

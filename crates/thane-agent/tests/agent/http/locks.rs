@@ -70,7 +70,8 @@ fn consistent_keys_are_written_conditionally_and_in_transactions() {
 fn a_lock_has_one_holder_and_excludes_the_command() {
     let folders = Folders::new("http-lock");
     let a = Served::voter(41, &folders);
-    let (first, second) = (a.open_session("name=first&lease=10m"), a.open_session("lease=10m"));
+    let first = a.open_session("name=first&lease=10m");
+    let second = a.open_session("lease=10m");
     let lock = |session: &str| format!("locks/db/backup?session={session}");
     let fence = a.ask("PUT", &lock(&first), "host-1").json()["fence"].as_u64().unwrap();
     assert_eq!(a.ask("PUT", &lock(&first), "host-1").json()["fence"], fence, "acquiring is idempotent");
@@ -110,7 +111,8 @@ fn a_lock_has_one_holder_and_excludes_the_command() {
 fn a_session_that_is_not_renewed_loses_its_lock() {
     let folders = Folders::new("http-lease");
     let a = Served::voter(42, &folders);
-    let (waiting, lapsing) = (a.open_session("lease=10m"), a.open_session("lease=3s"));
+    let waiting = a.open_session("lease=10m");
+    let lapsing = a.open_session("lease=3s");
     assert_eq!(a.ask("PUT", &format!("locks/job?session={lapsing}"), "").status, 200);
     a.until_ok("PUT", &format!("locks/job?session={waiting}&wait=5s"));
     assert_eq!(
@@ -164,7 +166,8 @@ fn a_session_ends_when_its_check_fails_for_a_moment_also_after_a_restart() {
             &json!({"Name": check, "TTL": "10m", "Status": "passing"}).to_string(),
         );
     }
-    let (_failing, unaffected) = (session(&a, "db"), session(&a, "disk"));
+    let _failing = session(&a, "db");
+    let unaffected = session(&a, "disk");
     a.agent.kill();
     let a = start();
     put(&a, "agent/check/fail/db", "");

@@ -23,7 +23,8 @@ fn a_watch_that_reconnects_is_told_that_a_full_listing_follows() {
 fn consistent_keys_are_watched_by_prefix_and_by_name() {
     let folders = Folders::new("http-watch");
     let a = Served::voter(141, &folders);
-    let (mut all, mut one) = (a.stream("consistent?prefix=c/", ""), a.stream("consistent/c/a", ""));
+    let mut all = a.stream("consistent?prefix=c/", "");
+    let mut one = a.stream("consistent/c/a", "");
     assert_eq!([all.next(), one.next()], [(); 2].map(|()| Some(json!({"complete": true}))));
     a.ask("PUT", "consistent/other", "0").json();
     a.ask("PUT", "consistent/c/ab", "1").json();
@@ -62,8 +63,8 @@ fn a_lost_quorum_ends_watches_and_held_locks_with_a_reason() {
     let mut a = Served::voter(143, &folders);
     let b = Served::start(144, &["-node=b", &format!("-join={}", a.agent.address("Bind addr"))]);
     b.until_ok("GET", "consistent");
-    let (mut watch, mut holder) =
-        (b.stream("consistent?prefix=c/", ""), b.stream_of("PUT", "locks/job?lease=4s", ""));
+    let mut watch = b.stream("consistent?prefix=c/", "");
+    let mut holder = b.stream_of("PUT", "locks/job?lease=4s", "");
     assert_eq!(
         (watch.next(), &holder.next().unwrap()["name"]),
         (Some(json!({"complete": true})), &json!("job"))
@@ -85,7 +86,8 @@ fn a_renewal_fails_once_the_sessions_lock_is_gone() {
     let folders = Folders::new("http-renew");
     let a = Served::voter(145, &folders);
     let session = a.open_session("lease=10m");
-    let (renewal, lock) = (format!("sessions/{session}"), format!("locks/job?session={session}"));
+    let renewal = format!("sessions/{session}");
+    let lock = format!("locks/job?session={session}");
     assert_eq!(a.ask("PUT", &format!("{renewal}?lock=job"), "").status, 409);
     a.ask("PUT", &lock, "").json();
     a.change("PUT", &renewal, "");

@@ -142,7 +142,8 @@ fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
     for (name, role) in [("db", "voter"), ("web", "locks"), ("thief", "member")] {
         site.token(name, role, name);
     }
-    let (old, new) = (site.public_key.clone(), site.keygen("new.key"));
+    let old = site.public_key.clone();
+    let new = site.keygen("new.key");
     let trust = |keys: &[&str]| {
         for name in ["db", "web", "thief"] {
             let settings = serde_json::json!({

@@ -60,7 +60,8 @@ pub(super) fn query_parameters<'a>(document: &'a Value, operation: &'a Value) ->
 }
 
 fn matches(template: &str, path: &str) -> bool {
-    let (template, path): (Vec<_>, Vec<_>) = (template.split('/').collect(), path.split('/').collect());
+    let template: Vec<_> = template.split('/').collect();
+    let path: Vec<_> = path.split('/').collect();
     let segment_matches = |(expected, found): (&&str, &&str)| expected.starts_with('{') || expected == found;
     template.len() == path.len() && template.iter().zip(&path).all(segment_matches)
 }

@@ -20,7 +20,8 @@ struct Server {
 
 impl Server {
     fn start(last: u8, folder: &Folder, settings: &Value) -> Option<Self> {
-        let (program, host) = (installed("consul")?.join("bin/consul"), own_host(last));
+        let program = installed("consul")?.join("bin/consul");
+        let host = own_host(last);
         let config = folder.write("consul.json", &merged(consul_settings(&host), settings).to_string());
         let mut command = Command::new(&program);
         command.args(["agent", "-dev", "-node=server", &format!("-config-file={config}")]);
@@ -75,7 +76,8 @@ fn write_odd_keys(consul: &Api) {
 fn a_second_run_catches_up_and_keeps_what_was_written_in_thane() {
     let folder = Folder::new("catch-up");
     let Some(server) = Server::start(220, &folder, &json!({})) else { return };
-    let (consul, (voter, on_voter)) = (&server.api, start_voter(221, &folder));
+    let consul = &server.api;
+    let (voter, on_voter) = start_voter(221, &folder);
     let without_voters = Agent::start(222, &["-node=b"]);
     let targets = [(&voter, on_voter), (&without_voters, Api::new(without_voters.http(), ""))];
     write_odd_keys(consul);
@@ -204,11 +206,10 @@ fn locks_do_not_move(server: &Server, agent: &Agent, api: &Api) {
 fn a_token_that_sees_only_a_part_copies_nothing() {
     let folder = Folder::new("partial");
     let Some(server) = Server::with_acls(223, &folder) else { return };
-    let (consul, agent) = (&server.api, Enforcing::start(224, &folder).agent);
-    let (api, key) = (
-        Api::new(agent.http(), &agent.token),
-        format!("-operator-key={}/operator.key", folder.path().display()),
-    );
+    let consul = &server.api;
+    let agent = Enforcing::start(224, &folder).agent;
+    let api = Api::new(agent.http(), &agent.token);
+    let key = format!("-operator-key={}/operator.key", folder.path().display());
     for key in ["app/color", "secret/pin"] {
         consul.ok("PUT", &format!("kv/{key}"), "1");
     }
@@ -286,7 +287,8 @@ fn consul_is_read_over_tls_with_a_client_certificate() {
         "key_file": "dc1-server-consul-0-key.pem",
         "verify_incoming_https": true,
     });
-    let (server, agent) = (Server::start(225, &folder, &settings).unwrap(), Agent::start(226, &["-node=a"]));
+    let server = Server::start(225, &folder, &settings).unwrap();
+    let agent = Agent::start(226, &["-node=a"]);
     server.api.ok("PUT", "kv/color", "blue");
     let file = |flag: &str, name: &str| format!("-{flag}={}/{name}.pem", folder.path().display());
     let flags: [&str; 5] = [

@@ -46,7 +46,8 @@ struct Host {
 
 impl Host {
     fn new(name: &str, last: u8, folder: &Folder, consul: &Path, settings: &Value) -> Self {
-        let (ip, root) = (own_host(last), folder.path().join(name));
+        let ip = own_host(last);
+        let root = folder.path().join(name);
         let thane = Path::new(env!("CARGO_BIN_EXE_thane")).parent().unwrap();
         let path = format!("{}:{}/bin:{}", thane.display(), consul.display(), std::env::var("PATH").unwrap());
         fs::create_dir_all(root.join("etc/consul.d")).unwrap();
@@ -171,7 +172,8 @@ fn under_load(balancer: &str, work: impl FnOnce()) -> BTreeSet<Option<(u16, Stri
         }
     }
 
-    let (is_over, mut responses) = (AtomicBool::new(false), BTreeSet::new());
+    let is_over = AtomicBool::new(false);
+    let mut responses = BTreeSet::new();
     thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {

@@ -60,7 +60,8 @@ impl Agent {
         files: PathBuf,
         arguments: Vec<OsString>,
     ) -> Self {
-        let (kind, child) = (Cell::new(kind), RefCell::new(None));
+        let kind = Cell::new(kind);
+        let child = RefCell::new(None);
         Self(Rc::new(Process { kind, name, ip, files, arguments, prefix, child }))
     }
 

@@ -309,7 +309,8 @@ impl Cluster {
 
     fn print_logs(&self) {
         for agent in self.agents.borrow().iter() {
-            let (log, errors) = (agent.log(), agent.errors());
+            let log = agent.log();
+            let errors = agent.errors();
             // Every poll of the member list logs this line, so omit it.
             let polls = "agent.ipc: Accepted client";
             let lines: Vec<_> =

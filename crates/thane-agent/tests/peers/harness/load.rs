@@ -158,7 +158,8 @@ impl State {
 
     fn query(&mut self, sender: &Sender, count: usize) {
         let address = format!("-rpc-addr={}", sender.rpc_address);
-        let (first, quorum) = (format!("-first={count}"), format!("-quorum={count}"));
+        let first = format!("-first={count}");
+        let quorum = format!("-quorum={count}");
         let answer = Kind::Thane.run(["query", &address, "-timeout=20s", &first, &quorum, "who"]);
         if answer.code == Some(0) {
             self.queries += 1;

@@ -80,7 +80,8 @@ pub(crate) const LOST_MEMBERS: [&str; 14] = [
 /// Returns the warnings and errors in `log` that are explained neither by `tolerated` nor by a known or possible stall in the cluster.
 pub(crate) fn complaints(log: &str, tolerated: &[String], was_held_up: bool) -> Vec<String> {
     let has_any = |text: &str, fine: &[&str]| fine.iter().any(|fine| text.contains(fine));
-    let (mut complaints, mut goes_on) = (Vec::<String>::new(), false);
+    let mut complaints = Vec::<String>::new();
+    let mut goes_on = false;
     for line in log.lines().filter(|line| !line.is_empty()) {
         if has_any(line, &["[WARN]", "[ERR]"]) {
             complaints.push(line.to_owned());

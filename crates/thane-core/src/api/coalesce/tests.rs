@@ -89,7 +89,8 @@ fn member_events_match_the_recordings() {
     let recorded = recorded();
     let cases = recorded["member"].as_array().unwrap();
     assert_eq!(cases.len(), 6);
-    let (mut rounds, mut listed) = (0, 0);
+    let mut rounds = 0;
+    let mut listed = 0;
     for case in cases {
         let mut coalescer = both();
         for (number, round) in case["rounds"].as_array().unwrap().iter().enumerate() {
@@ -147,8 +148,8 @@ fn user_events_match_the_recordings() {
         for round in case["rounds"].as_array().unwrap() {
             for event in round["in"].as_array().unwrap() {
                 let text = |key: &str| event[key].as_str().unwrap();
-                let (ltime, coalesce) =
-                    (event["ltime"].as_u64().unwrap(), event["coalesce"].as_bool().unwrap());
+                let ltime = event["ltime"].as_u64().unwrap();
+                let coalesce = event["coalesce"].as_bool().unwrap();
                 coalescer.push(Time::ZERO, user(ltime, text("name"), text("payload"), coalesce));
                 let passed = polled(&mut coalescer, Time::ZERO).len();
                 assert_eq!(passed == 0, event["handled"].as_bool().unwrap(), "{event}");
@@ -247,7 +248,9 @@ fn lines(events: &[CoalescedEvent]) -> Vec<String> {
     for event in events {
         let CoalescedEvent::Members { kind, changes } = event else { panic!("{event:?}") };
         for Change { member, .. } in changes {
-            let (name, role, ip) = (&member.name, &member.tags()["role"], member.addr.ip());
+            let name = &member.name;
+            let role = &member.tags()["role"];
+            let ip = member.addr.ip();
             lines.push(format!("{kind:?} {name}={role}@{ip}"));
         }
     }
@@ -264,8 +267,11 @@ fn moved(mut event: Event, ip: &str) -> Event {
 
 #[test]
 fn a_listener_receives_only_the_changes_since_the_last_report() {
-    let (join, leave, failed, update, reap) =
-        ("member-join", "member-leave", "member-failed", "member-update", "member-reap");
+    let join = "member-join";
+    let leave = "member-leave";
+    let failed = "member-failed";
+    let update = "member-update";
+    let reap = "member-reap";
     // Each case lists the earlier events for `a`, the events within one window, and the expected output.
     for (before, events, told) in [
         (&[][..], &[(join, "1"), (update, "2")][..], &["Join a=2"][..]),

@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn a_bare_refusal_neither_shuts_out_a_node_that_has_peers_nor_lasts() {
-        let (soon, late) = (Time::ZERO + MEMORY / 2, Time::ZERO + MEMORY);
+        let soon = Time::ZERO + MEMORY / 2;
+        let late = Time::ZERO + MEMORY;
         for (reason, now, live_peers, expected) in [
             (Refusal::Revoked, soon, 3, false),
             (Refusal::Revoked, soon, 0, true),

@@ -228,7 +228,8 @@ impl Context {
     /// Replaces the keys for a member that may have lost them.
     pub(crate) fn renew_keys(&mut self, id: MemberId) {
         if self.uses_datagram_keys(id) {
-            let (name, to) = (self.table[id].name.clone(), self.table[id].reached_at());
+            let name = self.table[id].name.clone();
+            let to = self.table[id].reached_at();
             self.shake_hands(&name, to);
         }
     }
@@ -302,7 +303,8 @@ impl Context {
     /// Asks the driver to connect an outbound stream.
     pub(crate) fn connect(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get(&id) else { return };
-        let (to, timeout) = (stream.peer, stream.allowed);
+        let to = stream.peer;
+        let timeout = stream.allowed;
         let output = match self.identities.as_ref().zip(self.stream_state(id)) {
             Some((identities, state)) if state.transport == Transport::Secure => {
                 let wants_keys = match stream.purpose {
@@ -337,9 +339,12 @@ impl Context {
         }
         let driver_id = StreamId(self.next_stream);
         self.next_stream += 1;
-        (state.transport, state.driver_id, state.writes) = (transport, driver_id, 0);
-        (stream.connected, stream.bytes_received, stream.decoder) =
-            (false, 0, StreamDecoder::new(Role::Dialer));
+        state.transport = transport;
+        state.driver_id = driver_id;
+        state.writes = 0;
+        stream.connected = false;
+        stream.bytes_received = 0;
+        stream.decoder = StreamDecoder::new(Role::Dialer);
         identities.redialed.insert(driver_id, id);
         identities.counters.fallbacks += 1;
         self.connect(id);

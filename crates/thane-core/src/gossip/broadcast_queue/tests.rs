@@ -60,7 +60,8 @@ fn turned_round(got: &[String], wanted: &[String], lengths: &BTreeMap<String, us
 #[test]
 fn the_queue_matches_every_recorded_memberlist_trace() {
     let all: Value = serde_json::from_str(include_str!("../../../tests/vectors/gossip/queue.json")).unwrap();
-    let (mut steps, mut odd_steps) = (0, 0);
+    let mut steps = 0;
+    let mut odd_steps = 0;
     for trace in all["traces"].as_array().unwrap() {
         let limit = retransmit_limit(number(trace, "retransmit_mult") as u32, number(trace, "num_nodes"));
         let mut queue = BroadcastQueue::new(Seed::from(0));
@@ -114,9 +115,11 @@ fn the_queue_matches_every_recorded_serf_selection() {
             }
             queue
         });
-        let (overhead, room) = (number(case, "overhead"), number(case, "limit"));
+        let overhead = number(case, "overhead");
+        let room = number(case, "limit");
         for call in case["get_broadcasts_calls"].as_array().unwrap() {
-            let (mut sent, mut out) = (Vec::new(), Vec::new());
+            let mut sent = Vec::new();
+            let mut out = Vec::new();
             let mut used = 0;
             for queue in &mut queues {
                 used += queue.take(overhead, room - used, limit, usize::MAX, &mut out);
@@ -160,7 +163,8 @@ fn a_message_goes_out_as_often_as_the_limit_says() {
 fn the_oldest_of_equals_are_pruned_and_replaced_messages_are_finished() {
     let mut queue = BroadcastQueue::new(Seed::from(0));
     for at in 0..4 {
-        let (name, id) = (format!("node{at}"), format!("m{at}"));
+        let name = format!("node{at}");
+        let id = format!("m{at}");
         queue.queue(about(Some(&name), &id, 18), None, Some(OpId(at)));
     }
     assert_eq!(queue.prune(2), 2);

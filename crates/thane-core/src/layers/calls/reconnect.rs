@@ -59,8 +59,10 @@ impl Attempts {
         }
         let id = known[self.count % known.len()];
         let entry = &cx.table[id];
-        let (to, target) = (entry.reached_at(), entry.name.clone());
-        (self.last, self.count) = (Some(cx.now), self.count.wrapping_add(1));
+        let to = entry.reached_at();
+        let target = entry.name.clone();
+        self.last = Some(cx.now);
+        self.count = self.count.wrapping_add(1);
         // The name is checked first, because the address may belong to a different cluster by now.
         let purpose = Purpose::Ask { seq: cx.next_seq(), target, op: None };
         cx.dial(to, Receiver::Member(id), purpose);

@@ -68,7 +68,8 @@ impl Summary {
         let mut lines = str::from_utf8(text).ok()?.lines();
         let mut words = lines.next()?.strip_prefix(VERSION)?.strip_prefix(' ')?.split(' ');
         let mut number = |name| words.next()?.strip_prefix(name)?.parse::<u32>().ok().map(u64::from);
-        let (live, failed) = (number("live=")?, number("failed=")?);
+        let live = number("live=")?;
+        let failed = number("failed=")?;
         let is_root = words.any(|word| word == ROOT);
         let contact = |line: &str| {
             let (addr, name) = line.split_once(' ')?;

@@ -101,7 +101,8 @@ impl Cells {
 
     /// Picks a random contact of the next cell in the directory, skipping the local cell.
     pub(super) fn next_peer(&mut self, cx: &mut LayerContext<'_>) -> Option<SocketAddr> {
-        let (directory, cursor) = (directory(cx), &mut self.federation.cursor);
+        let directory = directory(cx);
+        let cursor = &mut self.federation.cursor;
         let cells = directory.len();
         let listing = (0..cells).find_map(|_| {
             *cursor = (*cursor % cells + 1) % cells;

@@ -381,7 +381,8 @@ impl Cells {
             return self.refuse_call(cx, stream, number, format!("{} {BUSY}", cx.own_name()));
         }
         *last_id += 1;
-        let (id, service) = (*last_id, request.service);
+        let id = *last_id;
+        let service = request.service;
         client.calls.insert(number, id);
         client.link.iter_mut().for_each(|link| link.begin(number, credit));
         calls.insert(id, Served { stream, number, service, stage, size: 0, collected: Vec::new() });
@@ -427,7 +428,8 @@ impl Cells {
     /// Queues a part of a response.
     pub(super) fn answer_part(&mut self, cx: &mut LayerContext<'_>, id: u64, part: Bytes) {
         let Some((served, link)) = self.inbound.unanswered(id) else { return };
-        let (stage, bytes) = (served.stage, part.len());
+        let stage = served.stage;
+        let bytes = part.len();
         served.size += bytes;
         match (check_size(served.size, link.is_some()), link) {
             (Err(too_large), _) => {

@@ -175,7 +175,8 @@ impl Link {
 
     /// Returns the next message to send, if any, and appends the progress of its calls to `sent`.
     pub(super) fn poll(&mut self, now: Time, sent: &mut Vec<Sent>) -> Option<Vec<u8>> {
-        let (mut frames, mut weight) = (Vec::new(), 0);
+        let mut frames = Vec::new();
+        let mut weight = 0;
         while frames.len() < FRAMES_MAX
             && weight < CHUNK_BYTES as u64
             && let Some(frame) = self.urgent.pop_front().or_else(|| self.next_chunk(sent))

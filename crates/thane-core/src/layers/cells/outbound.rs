@@ -479,7 +479,8 @@ impl Cells {
             }
             answer => answer,
         };
-        let (cell, now) = (&call.request.cell, cx.now());
+        let cell = &call.request.cell;
+        let now = cx.now();
         remember(&mut self.outbound.sticky, cell, addr);
         // An older gateway does not report its distance, so the duration of a ping is used instead.
         if let Some(Placed { at, .. }) = call.sent.filter(|_| call.request.service == PING && answer.is_ok())

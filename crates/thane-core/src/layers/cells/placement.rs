@@ -195,7 +195,8 @@ impl Cells {
 
     /// Advances a newcomer through its stages. Returns true once it is placed.
     fn settle(&mut self, cx: &mut LayerContext<'_>) -> bool {
-        let (now, has_replicas) = (cx.now(), cx.entries().nth(1).is_some());
+        let now = cx.now();
+        let has_replicas = cx.entries().nth(1).is_some();
         let (has_caught_up, is_importing) = store(cx, |kv, cx| (kv.has_caught_up(), kv.is_importing(cx)));
         let is_busy = cx.is_joining() || is_importing || self.federation.streams() > 0;
         let lacks_fleet = self.placement.seed.is_some() && directory(cx).len() < 2;

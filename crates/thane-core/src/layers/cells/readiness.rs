@@ -80,7 +80,8 @@ impl Evidence {
         let Some(Listing { summary, age, is_contested, .. }) = listing else {
             return if is_placed { Self::Complete { age: Duration::ZERO } } else { Self::Pending };
         };
-        let (contacts, own) = (&summary.contacts, cx.own_name());
+        let contacts = &summary.contacts;
+        let own = cx.own_name();
         let present = contacts.iter().filter(|contact| cx.is_present_at(contact)).count();
         let is_contact = contacts.iter().any(|contact| contact.name == own && cx.is_present_at(contact));
         let is_only_member = summary.live <= 1 && contacts.iter().all(|contact| contact.name == own);
@@ -170,7 +171,8 @@ impl Cells {
     }
 
     pub(super) fn review_readiness(&mut self, cx: &mut LayerContext<'_>, listing: Option<&Listing>) {
-        let (now, is_placed) = (cx.now(), self.placement.is_placed());
+        let now = cx.now();
+        let is_placed = self.placement.is_placed();
         self.readiness.has_seen_fleet = self.readiness.has_seen_fleet || self.knows_other_cell(cx);
         let readiness = &mut self.readiness;
         if readiness.is_settled() {

@@ -33,7 +33,8 @@ pub(super) struct RootWatch {
 impl Cells {
     /// Reads the roots from the directory. Only the member that writes the cell's summary calls this.
     pub(super) fn find_roots(&mut self, cx: &mut LayerContext<'_>) {
-        let (watch, now) = (&mut self.root_watch, cx.now());
+        let watch = &mut self.root_watch;
+        let now = cx.now();
         let contacts = |root: Listing| root.summary.contacts.iter().map(|contact| contact.addr).collect();
         let mut roots: Vec<Vec<_>> =
             directory(cx).roots(now).filter(|root| root.name != self.own.name).map(contacts).collect();
@@ -44,7 +45,8 @@ impl Cells {
             cx.shuffle(&mut roots);
             roots.truncate(ROOTS_MAX);
         }
-        (watch.roots, watch.listed) = (roots, now);
+        watch.roots = roots;
+        watch.listed = now;
         if !std::mem::replace(&mut watch.is_running, true) {
             let phase = period(cx).mul_f64(cx.random_fraction());
             set_timer(cx, timer::ROOT_WATCH, phase);

@@ -20,7 +20,8 @@ fn id() -> SessionId {
 }
 
 fn commands() -> [Command; 7] {
-    let (key, value): (Arc<str>, _) = ("k".into(), Bytes::from_static(b"v"));
+    let key: Arc<str> = "k".into();
+    let value = Bytes::from_static(b"v");
     let session = Session {
         name: "n".into(),
         member: "m".into(),

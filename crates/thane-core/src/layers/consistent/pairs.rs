@@ -93,7 +93,8 @@ mod tests {
     use super::*;
 
     fn pair(key: usize, modified: u64) -> Pair {
-        let (key, value) = (key.to_string().into(), bytes::Bytes::new());
+        let key = key.to_string().into();
+        let value = bytes::Bytes::new();
         Pair { key, value, flags: 0, created: 0, modified, lock_index: 0, holder: None }
     }
 
@@ -104,7 +105,8 @@ mod tests {
         fn it_behaves_like_a_map_and_its_size_follows_the_live_keys(
             runs in prop::collection::vec((any::<bool>(), 0..2000_usize, 0..3000_usize), 1..8),
         ) {
-            let (mut pairs, mut model) = (Pairs::default(), BTreeMap::new());
+            let mut pairs = Pairs::default();
+            let mut model = BTreeMap::new();
             for (revision, (inserts, first, count)) in (0..).zip(runs) {
                 for pair in (first..first + count).map(|key| pair(key, revision)) {
                     prop_assert_eq!(pairs.get(&pair.key), model.get(&pair.key));

@@ -242,7 +242,8 @@ proptest! {
     /// All replicas agree, including one that started from a snapshot, and their derived fields match their pairs.
     #[test]
     fn replicas_agree(commands in proptest::collection::vec(any_command(), 1..40), at in 0_usize..40) {
-        let (mut replica, mut other) = (Replica::default(), Replica::default());
+        let mut replica = Replica::default();
+        let mut other = Replica::default();
         for (number, command) in commands.iter().enumerate() {
             if number == at {
                 other.0 = ConsistentStore::decode(&replica.0.encode()).unwrap();

@@ -45,7 +45,8 @@ impl ConsistentStore {
         }
         // Most transactions have one result, and replicas retain thousands of them.
         let results = Vec::with_capacity(1);
-        let (changed, undo) = (Vec::with_capacity(steps.len()), Vec::with_capacity(steps.len()));
+        let changed = Vec::with_capacity(steps.len());
+        let undo = Vec::with_capacity(steps.len());
         let mut transaction =
             Transaction { store: self, revision, time, changed, undo, results, exceeds_fixed_limits: false };
         let mut refusals = Vec::new();

@@ -157,7 +157,8 @@ impl Replica {
         peer: &Peer<'_>,
         theirs: Digests,
     ) {
-        let (by, ours) = (peer.name, self.digests(contents));
+        let by = peer.name;
+        let ours = self.digests(contents);
         let result = if theirs == ours {
             self.identity.compares();
             self.is_same(cx, peer);
@@ -181,7 +182,8 @@ impl Replica {
     pub(super) fn is_same(&mut self, cx: &LayerContext<'_>, peer: &Peer<'_>) {
         self.judge.compared(peer.name, peer.state);
         self.comparisons.schedule.matched();
-        (self.anti_entropy.differs, self.anti_entropy.without_vector) = (None, 0);
+        self.anti_entropy.differs = None;
+        self.anti_entropy.without_vector = 0;
         self.anti_entropy.is_complete = true;
         self.identity.is_same(cx.now());
         self.adopt_horizons(&peer.branches);
@@ -198,7 +200,8 @@ impl Replica {
         let mut aside = None;
         let answer = if let Some(heard) = heard {
             let (by, parts) = self.receive(cx, contents, heard)?;
-            let (peer, ours) = (self.peer(by, &parts), self.digests(contents));
+            let peer = self.peer(by, &parts);
+            let ours = self.digests(contents);
             match parts.first()? {
                 Part::Compare(_) if self.objects(&parts, &mut aside) => Part::Differ(ours),
                 Part::Compare(theirs) if *theirs == ours => {

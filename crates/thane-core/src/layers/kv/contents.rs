@@ -47,7 +47,8 @@ fn cost(key: &str, write: &Write) -> u64 {
 /// Whether two adjacent writes to one key are concurrent and conflict.
 fn clash(pair: &[Write]) -> bool {
     let [before, after] = pair else { return false };
-    let (kind, other) = (before.what.kind(), after.what.kind());
+    let kind = before.what.kind();
+    let other = after.what.kind();
     kind != other || kind != Some(Kind::Counter) && before.what.place() == after.what.place()
 }
 
@@ -405,7 +406,8 @@ mod tests {
         );
         contents.remove("key", Dot { writer: 1, number: 10 });
         assert_eq!(contents.next_end(), Some(at(20)));
-        (contents.now, contents.epoch) = (at(5), 7);
+        contents.now = at(5);
+        contents.epoch = 7;
         let key = contents.keys.find("key").unwrap();
         assert_eq!(contents.left(key, &key.writes()), [15_000, 25_000]);
         assert_eq!(contents.entry("key").unwrap().ends, Some(30_007));

@@ -123,7 +123,8 @@ fn read(kind: Kind, writes: &[Write], total: impl Fn() -> i64) -> (Value, Vec<Va
                 Default::default();
             for place in same.chunk_by(|a, b| a.what.place() == b.what.place()) {
                 for (rank, write) in place.iter().rev().enumerate() {
-                    let (name, value) = (write.what.name().to_owned(), write.what.value());
+                    let name = write.what.name().to_owned();
+                    let value = write.what.value();
                     if rank == 0 {
                         map.insert(name, value);
                         continue;

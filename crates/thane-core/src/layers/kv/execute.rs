@@ -171,7 +171,8 @@ impl Replica {
         let Terms { name: store, keys_max, bytes_max, .. } = self.scope.terms();
         // The kind and the number of parts of each key, after the edits so far.
         let mut keys = BTreeMap::new();
-        let (mut count, mut bytes) = (contents.visible_len(), contents.bytes());
+        let mut count = contents.visible_len();
+        let mut bytes = contents.bytes();
         for Edit { key, action, lasts, .. } in edits {
             let size = self.check_form(key, action, *lasts)?;
             let before = keys.entry(key).or_insert_with(|| {

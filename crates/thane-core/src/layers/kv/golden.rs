@@ -65,7 +65,8 @@ impl Drawn {
         match self.below(19) {
             0 => Part::Change { hops: self.number() as u32, change: self.change() },
             1 => {
-                let (id, hash) = (self.change_id(), self.option(Self::number));
+                let id = self.change_id();
+                let hash = self.option(Self::number);
                 Part::Notice { hops: self.number() as u32, id, hash }
             }
             2 => Part::Ask(self.change_id()),
@@ -85,7 +86,8 @@ impl Drawn {
             16 => Part::Offer(self.refs()),
             17 => Part::Dead(self.refs()),
             _ => {
-                let (key, writes) = (self.name(), self.list(Self::write));
+                let key = self.name();
+                let writes = self.list(Self::write);
                 Part::Writes { key, writes, left: self.list(Self::number) }
             }
         }
@@ -101,7 +103,8 @@ impl Drawn {
             5 => Action::PutField(self.text(), self.bytes()),
             _ => Action::RemoveField(self.text()),
         };
-        let (expects, lasts) = (self.option(Self::number), self.option(Self::number));
+        let expects = self.option(Self::number);
+        let lasts = self.option(Self::number);
         Edit { key: self.text(), action, expects, lasts: lasts.map(Duration::from_millis) }
     }
 }
@@ -122,7 +125,8 @@ fn messages_keep_their_bytes() {
 
 #[test]
 fn later_parts_keep_their_bytes() {
-    let (dot, stamp) = (Dot { writer: 1, number: 2 }, Stamp { branch: 5, time: 6 });
+    let dot = Dot { writer: 1, number: 2 };
+    let stamp = Stamp { branch: 5, time: 6 };
     let write = Write { stamp, period: Period { bits: 9 }, ..Write::new(dot, 3, 4, Payload::register(b"")) };
     let lineage = Lineage { continued_at: 7, ancestors: vec![Ancestor { dot, print: 8 }] };
     let descendant = Write { lineage, ..Write::new(dot, 3, 4, Payload::register(b"")) };

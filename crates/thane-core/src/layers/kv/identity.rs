@@ -356,7 +356,8 @@ impl Identity {
     /// Returns a sample of local fingerprints for another replica to check: the latest, and some chosen at random.
     pub(super) fn sample(&self, cx: &mut LayerContext<'_>) -> Option<Part> {
         let Author { writer, recent, accused, .. } = &self.author;
-        let (first, last) = (*recent.first_key_value()?.0, *recent.last_key_value()?.0);
+        let first = *recent.first_key_value()?.0;
+        let last = *recent.last_key_value()?.0;
         let mut numbers: BTreeSet<_> = recent.keys().rev().take(SAMPLE / 2).copied().collect();
         numbers.extend(accused.iter().take(SAMPLE));
         numbers.extend((0..SAMPLE / 2).map(|_| first + u64::from(cx.random()) % (last - first + 1)));
@@ -492,7 +493,8 @@ impl Replica {
             self.rewrite_reused(cx, contents);
             return;
         }
-        let (writer, witnesses) = (reused.author.writer, cx.choose(WITNESSES));
+        let writer = reused.author.writer;
+        let witnesses = cx.choose(WITNESSES);
         reused.asked += u32::from(!witnesses.is_empty());
         for other in &witnesses {
             let first = Message::of(cx, &Part::Fingerprints { writer, prints: Vec::new() });
@@ -566,7 +568,8 @@ impl Replica {
         self.identity.same = 0;
         for ((number, own), was_there) in since.into_iter().zip(was_there) {
             let Some(write) = &own.write else { continue };
-            let (dot, is_counter) = (Dot { writer, number }, write.what.kind() == Some(Kind::Counter));
+            let dot = Dot { writer, number };
+            let is_counter = write.what.kind() == Some(Kind::Counter);
             let is_taken = is_taken(number);
             // This write was removed because another write with this dot was replaced or deleted.
             let is_displaced = foreign.contains(&number) && write.until == 0;

@@ -218,7 +218,8 @@ impl KeyTable {
     /// Adds a key that is not in the table.
     pub(super) fn insert(&mut self, key: &str, writes: Vec<Write>) -> KeyId {
         let (record, unpacked) = self.pack(key, writes);
-        let (id, hash) = (self.records.insert(&record), hash_of(key));
+        let id = self.records.insert(&record);
+        let hash = hash_of(key);
         self.unpacked.extend(unpacked.map(|writes| (id, writes)));
         self.by_name.insert(id, |other| name(&self.records, other) < key.as_bytes());
         self.by_hash.insert((upper_half(hash), id), |other| precedes(&self.records, other, hash, key));
@@ -322,7 +323,8 @@ mod tests {
 
     #[test]
     fn the_table_agrees_with_a_map() {
-        let (mut table, mut model) = (KeyTable::default(), BTreeMap::<String, Vec<Write>>::new());
+        let mut table = KeyTable::default();
+        let mut model = BTreeMap::<String, Vec<Write>>::new();
         for step in 0..12_000 {
             let name = format!("é/{}", mix(!step) % 2000);
             let change = |writes: &mut Vec<Write>| match mix(step ^ 0x55) % 2 {

@@ -288,8 +288,10 @@ impl Wire for Change {
     }
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
-        let (key, write) = (Key::read(r, "key")?, Wire::read(r, "write")?);
-        let (mut replaces, mut prints) = (Vec::new(), Vec::new());
+        let key = Key::read(r, "key")?;
+        let write = Wire::read(r, "write")?;
+        let mut replaces = Vec::new();
+        let mut prints = Vec::new();
         while !r.is_empty() {
             if r.kind()? == Kind::Integer {
                 replaces.push(Dot::read(r, "replaces")?);

@@ -111,7 +111,9 @@ mod tests {
         fn the_overflow_and_its_persisted_copy_behave_like_a_set(
             edits in prop::collection::vec((any::<bool>(), 0_u64..2, 1_u64..50, 0_u64..9), 0..40),
         ) {
-            let (mut overflow, mut rows, mut model) = (Overflow::default(), BTreeMap::new(), BTreeSet::new());
+            let mut overflow = Overflow::default();
+            let mut rows = BTreeMap::new();
+            let mut model = BTreeSet::new();
             for (adds, writer, start, count) in edits {
                 let dots = (start..start + count).map(|number| Dot { writer, number });
                 if adds {

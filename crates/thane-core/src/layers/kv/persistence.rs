@@ -514,7 +514,8 @@ mod tests {
 
     #[test]
     fn the_first_format_of_an_overflow_row_is_restored() {
-        let (mut replica, first) = (Replica::default(), b"\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x07");
+        let mut replica = Replica::default();
+        let first = b"\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x07";
         assert!(replica.restore_overflow(first, &mut Reader::new(&[7])).is_err());
         assert!(replica.restore_overflow(first, &mut Reader::new(&[9])).is_ok());
         let has = |number| replica.seen.has(Dot { writer: 5, number });
@@ -533,7 +534,8 @@ mod tests {
 
     #[test]
     fn the_row_of_a_lease_ends_with_its_local_expiry_time() {
-        let (mut contents, dot) = (Contents::default(), Dot { writer: 1, number: 2 });
+        let mut contents = Contents::default();
+        let dot = Dot { writer: 1, number: 2 };
         let write = Write::new(dot, 3, 4, Payload::register(b"x"));
         contents.add("key", write.clone());
         contents.end_at("key", dot, Time::from_start(Duration::from_millis(9)));

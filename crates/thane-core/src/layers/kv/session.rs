@@ -115,7 +115,8 @@ impl Replica {
         stream: StreamId,
         cell: &str,
     ) {
-        let (with, todo) = (format!("cell {cell:.64}").into(), [Step::Look(HashRange::ALL)].into());
+        let with = format!("cell {cell:.64}").into();
+        let todo = [Step::Look(HashRange::ALL)].into();
         let mut session = Session { with, about: Purpose::All, todo, ..Session::default() };
         let mut first = Message::of(cx, &Part::VersionVectorHashes(self.seen.short_sums()));
         session.write_next(cx, contents, &mut first);
@@ -221,8 +222,10 @@ impl Replica {
             session.branches = reported_branches(&parts);
             self.judge.copy_began();
         }
-        let (before, left) = (contents.digest(), session.wanted.len() + session.todo.len());
-        let (to_come, overflow) = (session.to_come, session.overflow);
+        let before = contents.digest();
+        let left = session.wanted.len() + session.todo.len();
+        let to_come = session.to_come;
+        let overflow = session.overflow;
         let earlier_steps = session.todo.len();
         session.slicing = Slicing::of(&parts);
         for part in parts.into_iter().map(Part::unpacked) {
@@ -349,7 +352,9 @@ impl Replica {
             self.adopt_horizons(&session.branches);
         }
         if !std::mem::replace(&mut self.anti_entropy.is_complete, true) {
-            let (store, keys, with) = (self.scope.terms().name, contents.visible_len(), &session.with);
+            let store = self.scope.terms().name;
+            let keys = contents.visible_len();
+            let with = &session.with;
             cx.notice(Level::Info, "kv_complete", || {
                 format!("{store} is complete: {keys} keys, compared with {with}")
             });
@@ -369,7 +374,9 @@ impl Replica {
         let (by, parts) = self.receive(cx, contents, received)?;
         self.judge.sender_state(by, &parts);
         let mut message = Message::by(&cx.own_name());
-        let (mut steps, mut offers_bulk, mut has_copied) = (VecDeque::new(), false, false);
+        let mut steps = VecDeque::new();
+        let mut offers_bulk = false;
+        let mut has_copied = false;
         let slicing = if keeps_writers(cx) { Slicing::of(&parts) } else { Slicing::Unsupported };
         if slicing == Slicing::Supported {
             message.push(&Part::Slices);
@@ -566,7 +573,8 @@ impl Replica {
         is_covered: bool,
         mut report: impl FnMut(Step),
     ) {
-        let (dot, size) = (write.dot, write.what.len());
+        let dot = write.dot;
+        let size = write.what.len();
         contents.watches.is_first_copy =
             !self.anti_entropy.is_complete && (self.is_older(&write) || !self.is_asked_for(dot));
         let is_news = self.add(cx, contents, key, write.clone(), is_covered, left);

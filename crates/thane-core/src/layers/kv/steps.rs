@@ -257,7 +257,8 @@ pub(super) fn copy(
             steps.extend(give_key(key, slicing));
             continue;
         }
-        let (hash, writes) = (key.hash(), key.writes());
+        let hash = key.hash();
+        let writes = key.writes();
         // Many small writes can add up to more than the limit.
         let size = writes.iter().map(|write| write.what.len() + WRITE_BYTES).sum::<usize>();
         let is_long = size > TURN_BYTES_MAX;

@@ -104,7 +104,8 @@ impl View {
     /// Returns all entries with this prefix, ordered by key. They are read in batches, so concurrent changes may or may
     /// not be included.
     pub fn all(&self, prefix: &str) -> impl Iterator<Item = Entry> + use<> {
-        let (view, prefix) = (self.clone(), prefix.to_owned());
+        let view = self.clone();
+        let prefix = prefix.to_owned();
         let mut read = VecDeque::new();
         let mut after = None;
         let mut is_over = false;
@@ -154,7 +155,8 @@ impl View {
         let has_room = contents.watches.len() < WATCHES_MAX;
         let number = has_room.then(|| contents.watches.add(prefix, wanted));
         drop(contents);
-        let (view, prefix) = (self.clone(), prefix.to_owned());
+        let view = self.clone();
+        let prefix = prefix.to_owned();
         number.map(|number| Watch {
             view,
             number,
@@ -245,7 +247,8 @@ impl Watch {
             let mut contents = self.view.change();
             match contents.watches.take(self.number, BATCH_MAX) {
                 Changed::TooMany => {
-                    (self.is_listing, self.after) = (true, None);
+                    self.is_listing = true;
+                    self.after = None;
                     if self.completion == Completion::Deferred {
                         self.completion = Completion::IfLoaded;
                     }
@@ -325,7 +328,8 @@ mod tests {
     fn a_change_watch_ignores_the_end_of_a_conflict() {
         let view = View::default();
         put(&view, "a", 1);
-        let (mut all, mut news) = (view.watch("").unwrap(), view.watch_changes("").unwrap());
+        let mut all = view.watch("").unwrap();
+        let mut news = view.watch_changes("").unwrap();
         assert_eq!([next(&mut all), next(&mut all)], ["a=b\"1\"", "Some(Complete)"]);
         put(&view, "a", 2);
         assert_eq!([next(&mut all), next(&mut news)], ["a=b\"2\"", "a=b\"2\""]);

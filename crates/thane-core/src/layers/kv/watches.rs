@@ -79,7 +79,8 @@ impl Watches {
             if !waiting.has_missed {
                 waiting.changed.insert(key.into());
                 if waiting.changed.len() > CHANGES_WAITING_MAX {
-                    (waiting.changed, waiting.has_missed) = (BTreeSet::new(), true);
+                    waiting.changed = BTreeSet::new();
+                    waiting.has_missed = true;
                 }
             }
             if let Some(waker) = waiting.waker.take() {

@@ -174,7 +174,8 @@ impl Wire for Payload {
         const FIELD_BYTES_MAX: usize = 3 + NAME_BYTES_MAX + VALUE_BYTES_MAX;
         let bytes = r.bytes(field)?.unwrap_or_default();
         if bytes.len() > FIELD_BYTES_MAX {
-            let (found, limit) = (bytes.len() as u64, FIELD_BYTES_MAX as u64);
+            let found = bytes.len() as u64;
+            let limit = FIELD_BYTES_MAX as u64;
             return Err(DecodeError::TooLarge { what: "a store value", found, limit });
         }
         let is_text = |name: Option<&[u8]>| name.is_some_and(|bytes| str::from_utf8(bytes).is_ok());
@@ -220,7 +221,9 @@ impl Wire for Write {
         if r.array("Write")? != Some(5) {
             return Err(DecodeError::Malformed("Write has the wrong number of fields"));
         }
-        let (dot, time, until) = (Dot::read(r, "dot")?, r.u64("time")?, r.u64("until")?);
+        let dot = Dot::read(r, "dot")?;
+        let time = r.u64("time")?;
+        let until = r.u64("until")?;
         if time > TIME_MAX {
             return Err(DecodeError::Malformed("Write has invalid values"));
         }

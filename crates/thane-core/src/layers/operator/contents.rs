@@ -200,8 +200,10 @@ impl Contents {
 
     /// Returns the shared records of one bucket.
     pub(super) fn bucket(&self, bucket: u8) -> impl Iterator<Item = &Record> {
-        let (mut first, mut last) = ([0; 16], [u8::MAX; 16]);
-        (first[0], last[0]) = (bucket, bucket);
+        let mut first = [0; 16];
+        let mut last = [u8::MAX; 16];
+        first[0] = bucket;
+        last[0] = bucket;
         self.shared.range(first..=last).map(|(_, record)| record)
     }
 
@@ -233,7 +235,8 @@ impl Contents {
             self.index(record);
         }
         self.generation += 1;
-        (self.identity_generation, self.history) = (self.generation, None);
+        self.identity_generation = self.generation;
+        self.history = None;
         for checkpoint in self.checkpoints.clone() {
             self.apply(&checkpoint);
         }

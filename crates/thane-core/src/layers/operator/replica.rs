@@ -109,7 +109,8 @@ impl Replica {
             self.finish_forgetting(cx);
         }
         let contents = self.view.read();
-        let (generation, is_empty) = (contents.generation, contents.is_empty());
+        let generation = contents.generation;
+        let is_empty = contents.is_empty();
         self.persistence.flush(cx, &contents);
         if let Some(outdated) = cx.directory_before(contents.identity_generation) {
             let records = directory::KINDS.iter().flat_map(|kind| contents.of_kind(kind));

@@ -55,7 +55,8 @@ impl Session {
     /// Returns a new session and its first request.
     pub fn begin(view: &View) -> (Self, Bytes) {
         let contents = view.read();
-        let (digest, forgets) = (contents.digest(), contents.forgetting());
+        let digest = contents.digest();
+        let forgets = contents.forgetting();
         let session = Self {
             awaiting: Awaiting::Digest,
             next_bucket: Some(0),
@@ -166,7 +167,9 @@ const MISMATCH: DecodeError = DecodeError::Malformed("the response does not matc
 
 /// Responds to [`Request::Sums`].
 pub(super) fn offer(contents: &Contents, first: u8, sums: &[Fingerprint]) -> Response {
-    let (mut last, mut buckets, mut fingerprints) = (u8::MAX, Vec::new(), Vec::new());
+    let mut last = u8::MAX;
+    let mut buckets = Vec::new();
+    let mut fingerprints = Vec::new();
     for (bucket, _) in (first..=u8::MAX).zip(sums).filter(|(bucket, sum)| contents.sum(*bucket) != **sum) {
         buckets.push(bucket);
         fingerprints.extend(contents.bucket(bucket).map(Record::fingerprint));

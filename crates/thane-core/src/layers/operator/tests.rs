@@ -165,7 +165,8 @@ fn a_session_copies_many_pages_in_both_directions() {
 
 #[test]
 fn a_session_is_incomplete_if_an_offered_record_is_replaced() {
-    let (initiator, responder) = (view_of([]), view_of([record(1, kind::TOKEN, "t", 1)]));
+    let initiator = view_of([]);
+    let responder = view_of([record(1, kind::TOKEN, "t", 1)]);
     let replace = |request| {
         if request == 2 {
             responder.write().submit(&record(1, kind::TOKEN, "t", 2));
@@ -176,7 +177,8 @@ fn a_session_is_incomplete_if_an_offered_record_is_replaced() {
 
 #[test]
 fn a_response_without_progress_ends_the_session() {
-    let (initiator, responder) = (view_of([]), view_of([record(1, kind::TOKEN, "t", 1)]));
+    let initiator = view_of([]);
+    let responder = view_of([record(1, kind::TOKEN, "t", 1)]);
     let (mut session, mut request) = Session::begin(&initiator);
     for _ in 0..2 {
         request = session.step(&initiator, &respond(&responder, &request)).unwrap().request.unwrap();
@@ -204,7 +206,8 @@ proptest! {
             records.for_each(|record| _ = view.write().submit(record));
             view
         };
-        let (initiator, responder) = (merged(&mut one.iter()), merged(&mut other.iter()));
+        let initiator = merged(&mut one.iter());
+        let responder = merged(&mut other.iter());
         reconcile(&initiator, &responder, |_| ());
         let expected = merged(&mut other.iter().rev().chain(one.iter().rev()));
         for view in [initiator, responder] {

@@ -371,7 +371,9 @@ impl Judge {
     }
 
     pub(crate) fn review(&mut self, cx: &mut LayerContext<'_>, judged: Judged) {
-        let (now, reach, before) = (cx.now(), self.reach(cx, judged), self.verdict);
+        let now = cx.now();
+        let reach = self.reach(cx, judged);
+        let before = self.verdict;
         let has_caught_up = std::mem::take(&mut self.has_matched) || self.has_exhausted_peers(cx, judged);
         self.decide(now, reach, has_caught_up);
         self.decided_in = Some(cx.cx.inputs);

@@ -245,7 +245,8 @@ impl<Item: Ord + Clone> Journal<Item> {
         notices: &Notices,
     ) -> Option<Vec<Item>> {
         let items = self.in_flight.take()?;
-        let (was_healthy, what) = (self.is_healthy(), notices.what);
+        let was_healthy = self.is_healthy();
+        let what = notices.what;
         let Err(reason) = result else {
             self.disk = Disk::Healthy;
             self.written_version = self.version_in_flight;
@@ -396,7 +397,8 @@ mod tests {
 
     #[test]
     fn a_failed_write_is_retried_together_with_later_changes() {
-        let (mut node, now) = (node(1), Time::ZERO);
+        let mut node = node(1);
+        let now = Time::ZERO;
         assert!(change(&mut node, now, &[2, 1]));
         let (first, keys) = record(&mut node).unwrap();
         assert_eq!(keys, [1, 2, VERSION_ROW]);
@@ -419,7 +421,8 @@ mod tests {
 
     #[test]
     fn overflow_goes_into_the_next_record() {
-        let (mut node, now) = (node(RECORD_BYTES_MAX / 2), Time::ZERO);
+        let mut node = node(RECORD_BYTES_MAX / 2);
+        let now = Time::ZERO;
         assert!(!change(&mut node, now, &[1, 2, 3]));
         let (first, keys) = record(&mut node).unwrap();
         assert_eq!(keys, [1, 2, VERSION_ROW]);

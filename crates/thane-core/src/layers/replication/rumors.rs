@@ -238,7 +238,8 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         header: Vec<u8>,
         mut encode: impl FnMut(&Rumor<Id, Body>, Turn, u32) -> Encoded<'a>,
     ) -> u64 {
-        (self.round_is_set, self.last_round) = (false, Some(cx.now()));
+        self.round_is_set = false;
+        self.last_round = Some(cx.now());
         let targets = self.choose_targets(cx);
         if targets.is_empty() {
             self.abandon();
@@ -247,7 +248,8 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         let members = cx.live();
         let mut packets = Packets::new(targets, header, cx.room());
         let mut chances: Vec<_> = self.hot.iter().map(|_| cx.random_fraction()).collect();
-        let (mut copies, mut ended) = (0, Vec::new());
+        let mut copies = 0;
+        let mut ended = Vec::new();
         for (number, Hot { rumor, rule, progress, .. }) in &mut self.hot {
             let turn = rule.turn(*progress, members, chances.pop().unwrap_or_default());
             let (Turn::Send(count) | Turn::Offer(count)) = turn else {

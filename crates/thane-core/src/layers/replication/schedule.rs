@@ -61,10 +61,11 @@ impl AntiEntropySchedule {
     /// Counts changes that gossip dropped or did not deliver. Other members probably miss them too.
     pub(crate) fn missed_by_gossip(&mut self, cx: &mut LayerContext<'_>, changes: u32) {
         let was_quick = self.missed >= MISSED_PER_QUICK;
-        (self.missed, self.last_missed) =
-            ((self.missed + changes).min(QUICK_MAX * MISSED_PER_QUICK), cx.now());
+        self.missed = (self.missed + changes).min(QUICK_MAX * MISSED_PER_QUICK);
+        self.last_missed = cx.now();
         if !was_quick && self.missed >= MISSED_PER_QUICK {
-            (self.is_set, self.last_quick) = (false, cx.now());
+            self.is_set = false;
+            self.last_quick = cx.now();
             self.extend(cx);
         }
     }
@@ -88,7 +89,8 @@ impl AntiEntropySchedule {
             if !is_over && now.since(self.last_quick) < PERIOD {
                 return false;
             }
-            (self.missed, self.last_quick) = (self.missed - MISSED_PER_QUICK, now);
+            self.missed = self.missed - MISSED_PER_QUICK;
+            self.last_quick = now;
             return true;
         }
         let is_calm = self.last_news.is_none_or(|last| now.since(last) >= CALM);
@@ -112,7 +114,8 @@ impl AntiEntropySchedule {
 
     /// Stops comparing, because there is no other replica.
     pub(crate) fn stop(&mut self) {
-        (self.wanted, self.missed) = (0, 0);
+        self.wanted = 0;
+        self.missed = 0;
     }
 
     /// Records that another replica had the same digest.

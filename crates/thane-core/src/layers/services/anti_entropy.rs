@@ -133,7 +133,8 @@ impl Replica {
 
     /// Handles newly joined members. If most members are new to this member, then this member is itself the newcomer.
     pub(super) fn meet_newcomers(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
-        let (joined, others) = (std::mem::take(&mut self.anti_entropy.joined), cx.live().saturating_sub(1));
+        let joined = std::mem::take(&mut self.anti_entropy.joined);
+        let others = cx.live().saturating_sub(1);
         let has_records = contents.published().is_some_and(|own| own.len() > 0);
         if has_records && 3 * joined > 2 * others {
             self.anti_entropy.announcements = 2;

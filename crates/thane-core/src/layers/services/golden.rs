@@ -16,7 +16,9 @@ impl Drawn {
     }
 
     fn services_part(&mut self) -> Part {
-        let (hops, owner, dot) = (self.number() as u32, self.name(), self.change_dot());
+        let hops = self.number() as u32;
+        let owner = self.name();
+        let dot = self.change_dot();
         match self.below(14) {
             0 => Part::Update { hops, owner, change: self.record_change() },
             1 => Part::Offer { hops, owner, dot },
@@ -29,7 +31,8 @@ impl Drawn {
             8 => Part::Groups { after: owner, sums: self.list(Self::number) },
             9 => Part::Show(owner),
             10 => {
-                let (digest, dots) = (self.number(), self.list(Self::change_dot));
+                let digest = self.number();
+                let dots = self.list(Self::change_dot);
                 Part::Summary { owner, seen: dot, digest, dots }
             }
             11 => Part::Later(owner),

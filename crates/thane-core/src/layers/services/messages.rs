@@ -94,7 +94,8 @@ mod tests {
 
     #[test]
     fn messages_are_read_as_they_are_written() {
-        let (dot, owner) = (Dot { life: 1 << 41, number: 7 }, Arc::<str>::from("web-1"));
+        let dot = Dot { life: 1 << 41, number: 7 };
+        let owner = Arc::<str>::from("web-1");
         let change = |record| Change { id: "web".into(), dot, record };
         let parts = vec![
             Part::Update { hops: 1, owner: Arc::clone(&owner), change: change(Some("blue".into())) },

@@ -334,7 +334,8 @@ mod tests {
             heard in prop::collection::vec((0..3_usize, 0..40_usize), 0..80),
             compared in prop::collection::vec((0..3_usize, 0..3_usize, 0..40_usize), 0..20),
         ) {
-            let (mut owner, mut changes) = (Owner::default(), Vec::new());
+            let mut owner = Owner::default();
+            let mut changes = Vec::new();
             let mut replicas = [Owner::default(), Owner::default(), Owner::default()];
             owner.begin_life(1);
             for (at, deed) in deeds.iter().enumerate() {
@@ -378,7 +379,8 @@ mod tests {
 
     #[test]
     fn a_record_that_was_removed_does_not_come_back_with_late_gossip() {
-        let (mut owner, mut replica) = (Owner::default(), Owner::default());
+        let mut owner = Owner::default();
+        let mut replica = Owner::default();
         owner.begin_life(7);
         let id = Arc::from("web");
         let changes =

@@ -50,7 +50,8 @@ impl Replica {
                 return true;
             };
             let published = contents.published().filter(|owner| owner.get(id) == Some(record));
-            let (record, private) = (record.clone(), private.clone());
+            let record = record.clone();
+            let private = private.clone();
             let row = Row { dot: published.and_then(|owner| owner.dot(id)), record, private };
             changes.put(&key, &wire::encode(&row));
             true

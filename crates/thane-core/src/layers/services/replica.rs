@@ -77,7 +77,8 @@ impl Replica {
         if std::mem::replace(&mut self.is_alive, true) {
             return;
         }
-        let (own, clock) = (cx.own_name(), self.clock(cx.now()));
+        let own = cx.own_name();
+        let clock = self.clock(cx.now());
         contents.set_own_name(Arc::clone(&own));
         contents.change(&own, |owner| owner.begin_life(clock));
         for member in cx.all_members() {
@@ -158,7 +159,8 @@ impl Replica {
     pub(super) fn renew(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         let Some(heard) = self.refutes.take() else { return };
         self.refuted = Some(cx.now());
-        let (own, clock) = (cx.own_name(), self.clock(cx.now()));
+        let own = cx.own_name();
+        let clock = self.clock(cx.now());
         contents.change(&own, |owner| owner.renew(clock, heard));
         for id in contents.own.keys() {
             self.journal.changed(|| Arc::clone(id));
@@ -182,7 +184,8 @@ impl Replica {
         hops: u32,
     ) {
         let part = Part::Update { hops, owner: Arc::clone(owner), change: change.clone() };
-        let (id, size) = ((Arc::clone(owner), change.dot), part.to_bytes().len());
+        let id = (Arc::clone(owner), change.dot);
+        let size = part.to_bytes().len();
         let is_short = size <= WHOLE_MAX.min(cx.room().saturating_sub(PACKET_OVERHEAD));
         self.rumors.begin(cx, Rumor { id, body: is_short.then(|| change.clone()), size }, RULE, by, hops);
         self.comparisons.schedule.restart(cx);
@@ -206,7 +209,8 @@ impl Replica {
     pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
         let header = Message::by(&cx.own_name()).into_bytes();
         let copies = self.rumors.round(cx, header, |Rumor { id, body, .. }, turn, hops| {
-            let (owner, dot) = (Arc::clone(&id.0), id.1);
+            let owner = Arc::clone(&id.0);
+            let dot = id.1;
             let part = match body {
                 // A removal is as short as its offer.
                 Some(change) if change.record.is_none() || matches!(turn, Turn::Send(_)) => {
@@ -302,7 +306,8 @@ impl Replica {
         owner: &Arc<str>,
         change: &Change,
     ) {
-        let (id, known) = ((Arc::clone(owner), change.dot), contents.owner(owner));
+        let id = (Arc::clone(owner), change.dot);
+        let known = contents.owner(owner);
         let announced = self.rumors.arrived(&id);
         if owner == contents.own_name() && !self.is_credulous {
             let is_foreign = known.is_none_or(|own| {

@@ -245,7 +245,8 @@ impl Topics {
         for wanted in &received.wanted {
             batches.extend(self.wanted(wanted));
         }
-        let (mut room, mut publishers) = (TURN_BYTES_MAX, Vec::new());
+        let mut room = TURN_BYTES_MAX;
+        let mut publishers = Vec::new();
         for batch in batches {
             let token = self.by_id.get(&batch.id.topic).map_or(Token::None, |topic| topic.settings.token);
             let batch = batch.vouched(token, cx.keyring());
@@ -342,7 +343,8 @@ impl Topics {
         answer: &mut SyncMessage,
     ) {
         let theirs: BTreeMap<_, _> = theirs.iter().copied().collect();
-        let (now, compared) = (cx.now(), self.compared_state(cx));
+        let now = cx.now();
+        let compared = self.compared_state(cx);
         for (id, topic) in self.by_id.iter_mut().filter(|(_, topic)| !topic.is_archived) {
             let differs = theirs.get(id).map(|digest| topic.log.digest(compared) != *digest);
             if let Some(differs) = differs {
@@ -363,7 +365,8 @@ impl Topics {
         index: usize,
         answer: &mut SyncMessage,
     ) -> Vec<Arc<MessageBatch>> {
-        let ((id, theirs), lists) = (&received.known[index], received.trailer.lists.as_ref());
+        let (id, theirs) = &received.known[index];
+        let lists = received.trailer.lists.as_ref();
         let described = lists.and_then(|lists| lists.topics.get(index));
         let (slice, stamps) =
             described.map_or((Slice::WHOLE, None), |(slice, stamps)| (*slice, Some(stamps)));
@@ -395,7 +398,8 @@ impl Topics {
     ) -> bool {
         let now = cx.now();
         let Some(topic) = self.by_id.get_mut(&id).filter(|it| !it.is_archived) else { return false };
-        let (end, era) = (topic.log.end(), topic.log.era());
+        let end = topic.log.end();
+        let era = topic.log.era();
         let merged = topic.log.merge_stamps(theirs, stamps, now);
         if merged.was_away {
             cx.counters().topic_restarts += 1;
@@ -405,7 +409,8 @@ impl Topics {
             });
         }
         let missing = topic.log.compare(&merged.current, now);
-        let (has_advanced, is_new_era) = (topic.log.end() > end, topic.log.era() > era);
+        let has_advanced = topic.log.end() > end;
+        let is_new_era = topic.log.era() > era;
         let is_fruitless = topic.log.is_conclusive(slice)
             && !missing.iter().any(|(sender, numbers)| topic.log.is_gap(sender, numbers));
         let expires_in = topic.log.expires_in(now);

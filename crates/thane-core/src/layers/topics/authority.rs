@@ -412,7 +412,8 @@ impl Topics {
 
     /// Returns whether enough members have the same digests, and queries those that have not responded.
     fn has_asked(&mut self, cx: &mut LayerContext<'_>) -> bool {
-        let (now, own) = (cx.now(), cx.own_name());
+        let now = cx.now();
+        let own = cx.own_name();
         let others: Vec<Member> = cx.members().into_iter().filter(|member| member.name != own).collect();
         if others.is_empty() {
             let timeout = if cx.has_seeds() { SEEKING_TIME } else { ALONE_TIME };
@@ -461,7 +462,8 @@ impl Topics {
         if r.array("proof")?.is_none_or(|fields| fields < 2) {
             return Err(DecodeError::Malformed("a proof has too few fields"));
         }
-        let (signature, claim): ([u8; 64], _) = (Wire::read(r, "signature")?, Claim::read(r, "claim")?);
+        let signature: [u8; 64] = Wire::read(r, "signature")?;
+        let claim = Claim::read(r, "claim")?;
         if &*claim.member != by || self.take_claim(cx, &claim, false) == Claimed::False {
             return Ok(Caller::False);
         }

@@ -249,7 +249,8 @@ impl MessageBatch {
         }
         let topic = r.u64("topic")?;
         let sender = Sender::read(&mut r, "sender")?;
-        let (first, time) = (r.u64("number")?, r.u64("time")?);
+        let first = r.u64("number")?;
+        let time = r.u64("time")?;
         let names = r.bytes("after")?.unwrap_or_default();
         let (names, rest) = names.as_chunks::<8>();
         let count = r.array("messages")?.unwrap_or_default();
@@ -445,7 +446,8 @@ mod tests {
 
     #[test]
     fn the_last_signature_proves_all_before_it() {
-        let (mut batches, mut previous_digest) = (Vec::new(), Bytes::new());
+        let mut batches = Vec::new();
+        let mut previous_digest = Bytes::new();
         for number in 0..4 {
             let next = Arc::new(batch(1 + 2 * number, previous_digest, Token::Ed25519, &Keyring::default()));
             previous_digest = next.digest();

@@ -64,14 +64,16 @@ impl Topics {
         let Some(counts) = self.registry.find(name).cloned() else { return false };
         if change == Change::Stays {
             cx.notice(Level::Warn, "topic_defined_twice", || {
-                let (by, others) = (&counts.by, &definition.by);
+                let by = &counts.by;
+                let others = &definition.by;
                 format!("topic {name:?} was also defined by {others}, with different settings; keeping the settings \
                     from {by} because the topic has messages")
             });
         } else {
             if let Change::Instead(other) = &change {
                 cx.notice(Level::Warn, "topic_defined_twice", || {
-                    let (by, others) = (&counts.by, &other.by);
+                    let by = &counts.by;
+                    let others = &other.by;
                     format!("topic {name:?} was defined concurrently by {by} and {others}, with different settings; \
                         using the settings from {by}")
                 });
@@ -97,7 +99,8 @@ impl Topics {
         before: Option<&Definition>,
         archives: bool,
     ) {
-        let (name, id) = (&new.name, new.id());
+        let name = &new.name;
+        let id = new.id();
         let old = before.and_then(|previous| Some((previous, self.by_id.remove(&previous.id())?)));
         if let Some(before) = before.filter(|previous| previous.id() != id) {
             self.persistence.topic_is_gone(before.id());
@@ -124,7 +127,8 @@ impl Topics {
                 let mut topic = self.new_topic(cx, name, settings);
                 match old {
                     Some((_, old)) if same(&old, &settings) => {
-                        (topic.next, topic.last) = (old.next, old.last);
+                        topic.next = old.next;
+                        topic.last = old.last;
                         for batch in old.log.into_batches() {
                             topic.log.insert(&batch, cx.now());
                         }
@@ -158,7 +162,8 @@ impl Topics {
     /// is deleted.
     fn archive_topic(&mut self, cx: &mut LayerContext<'_>, definition: &Definition, mut topic: Topic) {
         topic.log.close(cx.now());
-        let (messages, name) = (topic.log.held().0, &definition.name);
+        let messages = topic.log.held().0;
+        let name = &definition.name;
         if messages == 0 {
             return;
         }
@@ -170,7 +175,8 @@ impl Topics {
             });
             return;
         };
-        let (id, under) = (aside.id(), aside.name.clone());
+        let id = aside.id();
+        let under = aside.name.clone();
         cx.notice(Level::Warn, "topic_set_aside", || {
             format!("{messages} messages of a conflicting topic {name:?} were archived here as {under:?}, because \
                 another member's topic has that name; read them with 'thane subscribe {under} -from=oldest', and \
@@ -204,7 +210,9 @@ impl Topics {
         if self.persistence.is_on() {
             log.keep_on_disk(self.persistence.is_awaited());
         }
-        let (next, last, news) = (1, Bytes::new(), cx.now());
+        let next = 1;
+        let last = Bytes::new();
+        let news = cx.now();
         Topic {
             name: name.into(),
             settings,

@@ -120,7 +120,8 @@ impl Topics {
     /// Queries a few members for their verdict on this member's key. Returns whether responses are still outstanding.
     fn awaits_verdicts(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let Some(own) = self.own_key.as_ref().map(|own_key| own_key.claim.clone()) else { return false };
-        let (now, claim) = (cx.now(), self.claim_packet(cx, &own));
+        let now = cx.now();
+        let claim = self.claim_packet(cx, &own);
         let question = Part::Key { verdict: KeyVerdict::Requested, key: own.key };
         if self.doubts.first_verdicts.is_none() {
             let awaited = cx.choose(JUDGES).into_iter().collect::<BTreeSet<_>>();
@@ -151,7 +152,8 @@ impl Topics {
             return TopicAnswer::Doubters { members: Vec::new(), are_all: false, awaits_more: false };
         }
         let awaits_more = self.awaits_verdicts(cx);
-        let (present, now) = (cx.members(), cx.now());
+        let present = cx.members();
+        let now = cx.now();
         self.doubts.by.retain(|member, _| present.iter().any(|peer| peer.name == *member));
         let members = self.doubts.by.keys().map(ToString::to_string).collect::<Vec<_>>();
         if let Some(own_key) = self.own_key.as_ref().filter(|_| !members.is_empty())

@@ -43,7 +43,8 @@ impl Endorsement {
     fn new(identity: &Identity, publisher: &Arc<str>, key: PublicKey, made: u64) -> Self {
         let credential = identity.credential();
         let signature = identity.sign(Label::TopicKey, &statement(publisher, &key, made));
-        let (by, admission) = (credential.name().into(), credential.admission);
+        let by = credential.name().into();
+        let admission = credential.admission;
         Self { publisher: publisher.clone(), key, made, by, admission, signature }
     }
 

@@ -222,7 +222,8 @@ impl Topics {
         let own_key = OwnKey::new(seed, &cx.own_name(), made, self.own_key.as_ref())
             .ok_or_else(|| Error::invalid("invalid signing key seed"))?;
         let key = own_key.claim.key;
-        (self.own_key, self.own_key_is_announced) = (Some(own_key), false);
+        self.own_key = Some(own_key);
+        self.own_key_is_announced = false;
         self.persistence.own_changed();
         self.claim_key(cx);
         Ok(TopicAnswer::Key(key))
@@ -305,7 +306,8 @@ impl Topics {
         let first = self.by_id.get(&id).map_or(1, |it: &Topic| it.next);
         let mut rest = payloads.into_iter().peekable();
         while rest.peek().is_some() {
-            let (mut together, mut size) = (Vec::new(), 0);
+            let mut together = Vec::new();
+            let mut size = 0;
             while let Some(payload) = rest.next_if(|next: &Bytes| {
                 together.is_empty()
                     || together.len() < BATCH_MESSAGES_MAX && size + next.len() <= MESSAGE_BYTES_MAX / 2
@@ -387,7 +389,8 @@ impl Topics {
         count: usize,
         bytes: usize,
     ) -> Result<TopicAnswer, Error> {
-        let (id, clock) = (self.id_to_read(cx, name)?, self.clock(cx.now()));
+        let id = self.id_to_read(cx, name)?;
+        let clock = self.clock(cx.now());
         let topic = self.by_id.get(&id).ok_or_else(|| no_such(name))?;
         let (position, before) = match from {
             StartAt::Now => (topic.log.now(), clock),
@@ -412,9 +415,11 @@ impl Topics {
         count: usize,
         bytes: usize,
     ) -> Result<TopicAnswer, Error> {
-        let (id, clock) = (self.id_to_read(cx, name)?, self.clock(cx.now()));
+        let id = self.id_to_read(cx, name)?;
+        let clock = self.clock(cx.now());
         let topic = self.by_id.get(&id).ok_or_else(|| no_such(name))?;
-        let (log, generations) = (&topic.log, &self.generations);
+        let log = &topic.log;
+        let generations = &self.generations;
         let PortableCursor { cursor, read } = from;
         let (mut position, mut moved) = find_position(generations, id, log, &cursor, clock);
         let has_vector =
@@ -428,10 +433,12 @@ impl Topics {
                     if cursor.time > clock + OVERLAP { 0 } else { cursor.time.saturating_sub(OVERLAP) };
                 let is_exact;
                 (position, is_exact) = log.first_unread(read, since);
-                (missed, moved) = (log.skip_trimmed(read), moved.filter(|_| !is_exact));
+                missed = log.skip_trimmed(read);
+                moved = moved.filter(|_| !is_exact);
             } else if position < log.front() && read.is_complete() {
                 // Some of the messages trimmed since then may have been read on another member.
-                (missed, position) = (log.skip_trimmed(read), log.front());
+                missed = log.skip_trimmed(read);
+                position = log.front();
             }
         }
         // Trimmed messages are not reported as a gap until the next read.
@@ -467,7 +474,8 @@ impl Topics {
         if self.generations.ordinal().is_none() {
             self.begin_generation(cx);
         }
-        let (clock, id) = (self.clock(cx.now()), self.id_to_use(name)?);
+        let clock = self.clock(cx.now());
+        let id = self.id_to_use(name)?;
         let topic = self.by_id.get(&id).ok_or_else(|| no_such(name))?;
         let (position, moved) = find_position(&self.generations, id, &topic.log, cursor, clock);
         Ok(TopicAnswer::Located {
@@ -494,7 +502,8 @@ fn find_position(
         // Restored entries also count as history, so the flag is valid only within the same process.
         let is_same = generations.ordinal() == Some(generation);
         let history = if is_same { position & WITHOUT_HISTORY } else { 0 };
-        let (position, end) = (position & !WITHOUT_HISTORY, log.end_of_generation(generation));
+        let position = position & !WITHOUT_HISTORY;
+        let end = log.end_of_generation(generation);
         return if position > end {
             (end | history, Some(Moved::Restored))
         } else {

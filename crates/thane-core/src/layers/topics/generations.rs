@@ -158,7 +158,8 @@ impl Generations {
             if r.array("life")? != Some(4) {
                 return Err(DecodeError::Malformed("a member's run must have four fields"));
             }
-            let (ordinal, number) = (r.u32("ordinal")?, r.u32("number")?);
+            let ordinal = r.u32("ordinal")?;
+            let number = r.u32("number")?;
             Ok(Generation { ordinal, number, began: r.u64("began")?, last: r.u64("last")? })
         })?;
         self.next = self.all.last().map_or(0, |generation| generation.ordinal.saturating_add(1));

@@ -21,7 +21,8 @@ impl Drawn {
 
     fn range(&mut self) -> MessageRange {
         let start = self.below(1 << 55);
-        let (topic, sender) = (self.number(), self.number() as u32);
+        let topic = self.number();
+        let sender = self.number() as u32;
         MessageRange { topic, sender, numbers: start..start + self.below(99) }
     }
 
@@ -30,14 +31,16 @@ impl Drawn {
     }
 
     fn definition(&mut self) -> Definition {
-        let (version, is_deleted) = (self.below(1 << 31) as u32, self.flag());
+        let version = self.below(1 << 31) as u32;
+        let is_deleted = self.flag();
         let name = self.text().chars().take(30).collect();
         let settings = [("order".to_owned(), self.below(99).to_string())].into();
         Definition { name, version, by: self.text(), is_deleted, settings }
     }
 
     fn claim(&mut self) -> Claim {
-        let (member, seeds) = (self.name(), [self.array(), self.array()]);
+        let member = self.name();
+        let seeds = [self.array(), self.array()];
         let before = OwnKey::new(seeds[0], &member, self.number(), None).unwrap();
         let is_first = self.flag();
         OwnKey::new(seeds[1], &member, self.number(), Some(&before).filter(|_| !is_first)).unwrap().claim
@@ -115,7 +118,8 @@ impl Drawn {
     }
 
     fn batch(&mut self) -> Batch {
-        let (group, payloads) = (self.number() as u32, self.list(Self::bytes));
+        let group = self.number() as u32;
+        let payloads = self.list(Self::bytes);
         let [topic, first, time] = std::array::from_fn(|_| self.number());
         Batch { group, topic, first, time, origins: self.list(Self::origin), payloads }
     }
@@ -140,7 +144,8 @@ impl Drawn {
     }
 
     fn command(&mut self) -> TopicCommand {
-        let (topic, time) = (self.text(), self.number());
+        let topic = self.text();
+        let time = self.number();
         let [count, bytes] = std::array::from_fn(|_| self.number() as u32);
         match self.below(17) {
             0 => TopicCommand::Create { name: topic, settings: self.words() },

@@ -71,7 +71,8 @@ impl Topics {
         hops: u32,
         proof: Signed,
     ) {
-        let (now, id) = (cx.now(), &batch.id);
+        let now = cx.now();
+        let id = &batch.id;
         let announced = self.rumors.arrived(id);
         let topic = self.by_id.get_mut(&id.topic);
         if topic.as_ref().is_some_and(|topic| topic.log.has(&id.sender, &batch.numbers())) {
@@ -111,10 +112,12 @@ impl Topics {
             return self.cannot_accept(cx, batch, Obstacle::TooManyPublishers);
         }
         if proof == Signed::No {
-            let (name, token) = (Arc::clone(&topic.name), topic.settings.token);
+            let name = Arc::clone(&topic.name);
+            let token = topic.settings.token;
             cx.counters().topic_posts_refused += 1;
             cx.notice(Level::Warn, "topic_token", || {
-                let (member, by) = (&id.sender.member, by.unwrap_or("somebody"));
+                let member = &id.sender.member;
+                let by = by.unwrap_or("somebody");
                 format!("dropped a message to topic {name:?} from {member}, forwarded by {by}: its token ({token}) does not match")
             });
             return;
@@ -192,7 +195,8 @@ impl Topics {
         by: &str,
         parts: Vec<Part>,
     ) -> Result<(), DecodeError> {
-        let (mut batches, mut all_hops) = (Vec::new(), Vec::new());
+        let mut batches = Vec::new();
+        let mut all_hops = Vec::new();
         let mut state = PeerState::Current;
         for part in parts {
             match part {
@@ -205,7 +209,9 @@ impl Topics {
                     self.offered(cx, by, hops, id, count, size as usize);
                 }
                 Part::Release { hops, header } => {
-                    let (id, count, size) = (header.id.clone(), header.count(), header.size);
+                    let id = header.id.clone();
+                    let count = header.count();
+                    let size = header.size;
                     match self.complete(header) {
                         Some(batch) => {
                             batches.push(Arc::new(batch));

@@ -123,7 +123,8 @@ impl OwnKey {
         if r.array("own key")?.is_none_or(|fields| fields < 2) {
             return Err(DecodeError::Malformed("a member's own key has too few fields"));
         }
-        let (seed, claim) = (KeySeed::read(r, "seed")?, Claim::read(r, "claim")?);
+        let seed = KeySeed::read(r, "seed")?;
+        let claim = Claim::read(r, "claim")?;
         let own = Self::new(seed, member, claim.made, None)
             .ok_or(DecodeError::Malformed("a member's own key is invalid"))?;
         Ok(if claim.member == *member && claim.key == own.claim.key { Self { claim, ..own } } else { own })
@@ -298,7 +299,8 @@ impl KeyDirectory {
         if !self.has_room_for(&endorsement.publisher) {
             return false;
         }
-        let (keys, key) = (self.0.entry(endorsement.publisher.clone()).or_default(), endorsement.key);
+        let keys = self.0.entry(endorsement.publisher.clone()).or_default();
+        let key = endorsement.key;
         keys.endorsements.retain(is_valid);
         keys.endorsements.push(endorsement);
         keys.endorsements.sort_by_key(|it| std::cmp::Reverse((it.made, it.key)));
@@ -513,7 +515,8 @@ mod tests {
     #[test]
     fn only_the_first_key_and_its_signed_successors_are_trusted() {
         let first = own(1, 10, None);
-        let (second, thief) = (own(2, 20, Some(&first)), own(3, 30, None));
+        let second = own(2, 20, Some(&first));
+        let thief = own(3, 30, None);
         let (book, taken) = book(&[&first, &thief, &second, &first]);
         assert_eq!(taken, [Claimed::Believed, Claimed::Doubted, Claimed::Believed, Claimed::Again]);
         assert_eq!(
@@ -525,7 +528,8 @@ mod tests {
 
     #[test]
     fn a_late_joiner_trusts_old_messages_too() {
-        let (first, thief) = (own(1, 10, None), own(3, 30, None));
+        let first = own(1, 10, None);
+        let thief = own(3, 30, None);
         let second = own(2, 20, Some(&first));
         let (known, _) = book(&[&first, &thief, &second]);
         let others =
@@ -543,7 +547,8 @@ mod tests {
 
     #[test]
     fn an_operator_has_the_last_word() {
-        let (old, new) = (own(1, 10, None), own(2, 20, None));
+        let old = own(1, 10, None);
+        let new = own(2, 20, None);
         let (mut book, taken) = book(&[&old, &new]);
         assert_eq!(taken[1], Claimed::Doubted);
         assert_eq!(book.believe("ada", None), Ok(new.claim.key));
@@ -613,7 +618,8 @@ mod tests {
         let keys: Vec<_> = (1..=20).map(|byte| own(byte, byte.into(), None)).collect();
         let forth: Vec<_> = keys.iter().collect();
         let back: Vec<_> = keys.iter().rev().collect();
-        let ((one, _), (other, _)) = (book(&forth), book(&back));
+        let (one, _) = book(&forth);
+        let (other, _) = book(&back);
         assert_eq!((one.digest(|_| true), one.digests().len()), (other.digest(|_| true), CLAIMS_MAX));
         assert_eq!(signed(&one, &keys[0]), Signed::Yes, "a trusted key stays trusted");
     }

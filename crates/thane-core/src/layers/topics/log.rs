@@ -224,7 +224,8 @@ impl Log {
     }
 
     pub(crate) fn is_known_since(&mut self, now: Time) {
-        (self.since, self.eras.began) = (self.clock(now), now);
+        self.since = self.clock(now);
+        self.eras.began = now;
     }
 
     pub(crate) fn keeps(&mut self, keep: Keep) {
@@ -303,7 +304,8 @@ impl Log {
 
     /// Inserts a batch, and delivers every batch whose dependencies are now satisfied.
     pub(crate) fn insert(&mut self, batch: &Arc<MessageBatch>, now: Time) -> Insertion {
-        let (order, era) = (self.order, self.era());
+        let order = self.order;
+        let era = self.era();
         let publisher = self.sender(&batch.id.sender);
         let numbers = batch.numbers();
         if publisher.known.has_any(&numbers) {
@@ -427,7 +429,8 @@ impl Log {
                 self.causal_frontier.remove(sender);
             }
         }
-        let (short, last) = (batch.id.sender.short(), batch.numbers().end - 1);
+        let short = batch.id.sender.short();
+        let last = batch.numbers().end - 1;
         self.causal_frontier.entry(short).and_modify(|number| *number = last.max(*number)).or_insert(last);
     }
 
@@ -465,7 +468,8 @@ impl Log {
             EntryKind::Gap { .. } => true,
         };
         let is_history = self.takes_history && is_old;
-        let (arrived, generation) = (at.cast_signed(), self.generation);
+        let arrived = at.cast_signed();
+        let generation = self.generation;
         let entry = Entry { position: self.next, at, arrived, generation, is_history, what };
         self.next += entry.length();
         self.held.0 += entry.cost();
@@ -477,7 +481,8 @@ impl Log {
 
     /// Gives up on missing messages, so that nothing waits for them any longer.
     fn give_up(&mut self, sender: &Sender, numbers: Range<u64>, why: GapReason, now: Time) {
-        let (count, short) = (numbers.end - numbers.start, sender.short());
+        let count = numbers.end - numbers.start;
+        let short = sender.short();
         let publisher = self.sender(sender);
         let is_delivered = publisher.lost.has_all(&numbers);
         // If this member received earlier messages, it was present when these were published.
@@ -565,7 +570,8 @@ impl Log {
     /// local arrival, since publishers' clocks may be wrong. If a single batch exceeds the message limit, new
     /// subscribers get only [its last messages](Log::first_position).
     pub(crate) fn trim(&mut self, now: Time) -> bool {
-        let (now, Keep { messages, bytes, .. }) = (self.clock(now).cast_signed(), self.keep);
+        let now = self.clock(now).cast_signed();
+        let Keep { messages, bytes, .. } = self.keep;
         let age = self.age();
         while let Some(oldest) = self.entries.get(self.lingering)
             && (now.saturating_sub(oldest.arrived) > age

@@ -136,7 +136,8 @@ impl Topics {
         self.persistence.journal.turn_on();
         // Persist the generation before it appears in any cursor.
         self.begin_generation(cx);
-        let (now, generations) = (cx.now(), &self.generations);
+        let now = cx.now();
+        let generations = &self.generations;
         self.by_id
             .values_mut()
             .for_each(|topic| topic.log.ages(now, |generation, at| generations.age(generation, at)));
@@ -168,7 +169,8 @@ impl Topics {
                 }
                 Item::Gone(id) => disk::forget(*id, changes),
                 Item::Definition(name) => {
-                    let (definition, first_version) = (registry.find(name), registry.first_version(name));
+                    let definition = registry.find(name);
+                    let first_version = registry.first_version(name);
                     for (kind, definition) in
                         [(row::DEFINITION, definition), (row::ARCHIVED, archive.find(name))]
                     {

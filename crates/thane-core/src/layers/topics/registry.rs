@@ -85,9 +85,11 @@ impl Definition {
 
     /// Re-encodes the definition so that it outranks `other`. Returns `None` if no encoding does.
     fn raised_above(&self, other: &Self) -> Option<Self> {
-        let (meaning, other) = (self.meaning(), other.rank());
+        let meaning = self.meaning();
+        let other = other.rank();
         (1..ZEROS_MAX.pow(NUMBERS.len() as u32)).find_map(|spelling| {
-            let (mut settings, mut rest) = (meaning.clone(), spelling);
+            let mut settings = meaning.clone();
+            let mut rest = spelling;
             for name in NUMBERS {
                 settings.get_mut(name)?.insert_str(0, &"0".repeat(rest % ZEROS_MAX));
                 rest /= ZEROS_MAX;
@@ -123,8 +125,11 @@ impl Wire for Definition {
         if r.array(field)? != Some(5) {
             return Err(DecodeError::Malformed("a topic definition must have five fields"));
         }
-        let (name, version, by) = (r.str("name")?, r.u32("version")?, r.str("by")?);
-        let (is_deleted, count) = (r.bool("deleted")?, r.map("settings")?.unwrap_or_default());
+        let name = r.str("name")?;
+        let version = r.u32("version")?;
+        let by = r.str("by")?;
+        let is_deleted = r.bool("deleted")?;
+        let count = r.map("settings")?.unwrap_or_default();
         if !is_topic_name(name) || count > SETTINGS_MAX {
             return Err(DecodeError::Malformed("invalid topic definition"));
         }
@@ -346,7 +351,8 @@ mod tests {
         ];
         for skipped in 0..all.len() {
             let heard: Vec<_> = all.iter().skip(skipped).collect();
-            let (mut one, mut other) = (Registry::default(), Registry::default());
+            let mut one = Registry::default();
+            let mut other = Registry::default();
             for (first, last) in heard.iter().zip(heard.iter().rev()) {
                 one.take(first, UNUSED);
                 other.take(last, UNUSED);
@@ -368,7 +374,8 @@ mod tests {
     #[test]
     fn the_definition_with_messages_wins_on_all_versions() {
         for by in 0..50 {
-            let (used, made) = (definition(1, "a", "causal"), definition(1, &format!("new{by}"), "none"));
+            let used = definition(1, "a", "causal");
+            let made = definition(1, &format!("new{by}"), "none");
             let mut holder = Registry::default();
             holder.take(&used, UNUSED);
             let change = holder.take(&made, Used { ours: true, theirs: false });
@@ -414,7 +421,8 @@ mod tests {
             Definition { settings, ..definition(1, by, "") }
         };
         for by in 0..50 {
-            let (signed, unsigned) = (token("a", "ed25519"), token(&format!("b{by}"), "hash"));
+            let signed = token("a", "ed25519");
+            let unsigned = token(&format!("b{by}"), "hash");
             for theirs in [false, true] {
                 let mut registry = Registry::default();
                 registry.take(&signed, UNUSED);
@@ -427,7 +435,8 @@ mod tests {
     #[test]
     fn a_draft_without_messages_gives_way() {
         for by in 0..50 {
-            let (draft, theirs) = (definition(1, "new", "none"), definition(1, &format!("a{by}"), "causal"));
+            let draft = definition(1, "new", "none");
+            let theirs = definition(1, &format!("a{by}"), "causal");
             let mut registry = Registry::default();
             registry.take(&draft, UNUSED);
             registry.mark_draft("deploys", 1);

@@ -64,7 +64,8 @@ impl Unendorsed {
         if now.since(attempts.last) < FRUITLESS_GAP {
             return Step::Wait;
         }
-        (attempts.count, attempts.last) = (attempts.count + 1, now);
+        attempts.count = attempts.count + 1;
+        attempts.last = now;
         attempts.has_given_up = attempts.count >= ATTEMPTS_MIN && now.since(attempts.first) >= GIVE_UP_AFTER;
         if attempts.has_given_up { Step::GiveUp { is_first: true } } else { Step::Retry { is_first: false } }
     }
@@ -87,7 +88,8 @@ impl Topics {
         let mut spans = BTreeMap::<_, Range<u64>>::new();
         // Any voter can endorse the authority's keys again, so totally ordered messages are worth waiting for.
         for batch in batches.filter(|batch| !is_authority(&batch.id.sender.member)) {
-            let (topic, numbers) = (self.by_id.get(&batch.id.topic), batch.numbers());
+            let topic = self.by_id.get(&batch.id.topic);
+            let numbers = batch.numbers();
             let signed = topic.filter(|topic| topic.settings.token == Token::Ed25519 && !topic.is_archived);
             if signed.is_some_and(|topic| !topic.log.has(&batch.id.sender, &numbers)) {
                 let span = spans.entry((batch.id.topic, batch.id.sender.clone())).or_insert(numbers.clone());
@@ -129,7 +131,8 @@ impl Topics {
             return false;
         }
         if is_first {
-            let (name, publisher) = (&topic.name, &sender.member);
+            let name = &topic.name;
+            let publisher = &sender.member;
             cx.counters().topic_gaps += 1;
             cx.notice(Level::Warn, "topic_messages_lost", || {
                 format!("skipped messages from {publisher} to topic {name:?}: no valid identity has signed its key, \
@@ -153,7 +156,8 @@ mod tests {
 
     #[test]
     fn a_member_gives_up_only_after_enough_attempts_and_enough_time() {
-        let (mut unendorsed, mut now) = (Unendorsed::default(), Time::ZERO);
+        let mut unendorsed = Unendorsed::default();
+        let mut now = Time::ZERO;
         while now.since_start() < GIVE_UP_AFTER {
             assert_eq!(unendorsed.count(key("ada"), now), Step::Retry { is_first: now == Time::ZERO });
             assert_eq!(unendorsed.count(key("ada"), now + FRUITLESS_GAP / 2), Step::Wait);

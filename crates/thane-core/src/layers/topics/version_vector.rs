@@ -155,10 +155,12 @@ impl Wire for VersionVector {
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
         let era = if r.nil()? { Some(r.u32("era")?) } else { None };
-        let (is_ordered, others_until) = (r.bool("order")?, r.u64("others")?);
+        let is_ordered = r.bool("order")?;
+        let others_until = r.u64("others")?;
         let count = r.array("publishers")?.unwrap_or_default();
         if count > Self::capacity(era) {
-            let (found, limit) = (count as u64, Self::capacity(era) as u64);
+            let found = count as u64;
+            let limit = Self::capacity(era) as u64;
             return Err(DecodeError::TooLarge { what: "publishers in a cursor", found, limit });
         }
         let publisher = |_| Ok((r.u64("publisher")?, bounded(IntervalSet::read(r, "numbers")?)));
@@ -170,7 +172,8 @@ impl Wire for VersionVector {
 fn bounded(numbers: IntervalSet) -> IntervalSet {
     let surplus = numbers.ranges().len().saturating_sub(RANGES_MAX);
     let Some(last) = numbers.ranges().get(surplus).filter(|_| surplus > 0) else { return numbers };
-    let (start, end) = (numbers.ranges()[0].start, last.end);
+    let start = numbers.ranges()[0].start;
+    let end = last.end;
     std::iter::once(start..end).chain(numbers.ranges()[surplus + 1..].iter().cloned()).collect()
 }
 
@@ -327,7 +330,8 @@ mod tests {
     }
 
     fn item(life: u32, number: u64) -> Delivery {
-        let (sender, placed) = (publisher(life), SequencedBy::BySender);
+        let sender = publisher(life);
+        let placed = SequencedBy::BySender;
         Delivery::Message { sender, number, time: number, payload: bytes::Bytes::new(), placed }
     }
 

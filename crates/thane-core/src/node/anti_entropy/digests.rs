@@ -175,7 +175,8 @@ impl Node {
             }
             Body::List { digest: theirs, members } => {
                 let theirs_by_name: BTreeSet<MemberDigest> = members.into_iter().collect();
-                let (mut differ, mut same) = (Vec::new(), BTreeSet::new());
+                let mut differ = Vec::new();
+                let mut same = BTreeSet::new();
                 for (id, entry) in self.cx.table.iter() {
                     let held = self.short_digest_of(entry);
                     if theirs_by_name.contains(&held) {

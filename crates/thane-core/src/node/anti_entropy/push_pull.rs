@@ -59,7 +59,8 @@ impl Node {
     }
 
     pub(in crate::node) fn exchange_state_with(&mut self, id: MemberId) {
-        let (to, may_compare) = (self.cx.table[id].reached_at(), self.may_compare());
+        let to = self.cx.table[id].reached_at();
+        let may_compare = self.may_compare();
         let purpose = self.cx.exchange_with(id, may_compare);
         self.cx.dial(to, Receiver::Member(id), purpose);
     }
@@ -107,7 +108,8 @@ impl Node {
             label: config.label.clone(),
             user_state: self.encode_user_state(Vec::new(), false, &trailer).into(),
         };
-        let (table, own_roll) = (&self.cx.table, &mut self.anti_entropy.own_roll);
+        let table = &self.cx.table;
+        let own_roll = &mut self.anti_entropy.own_roll;
         let roll = interner.states(|states| own_roll.update(table, states))?;
         if let Some(bytes) = interner.states(|states| states.message(&roll, &form)) {
             return Some(bytes);
@@ -125,7 +127,8 @@ impl Node {
     /// Returns the shared state exchange whose buffer `bytes` points to, if this node can read it.
     pub(in crate::node) fn shared_message(&self, role: Role, bytes: &[u8]) -> Option<Arc<SharedMessage>> {
         let message = self.cx.config.interner.as_ref()?.states(|states| states.find(bytes))?;
-        let (form, config) = (&message.form, self.cx.codec.config());
+        let form = &message.form;
+        let config = self.cx.codec.config();
         let is_readable = form.role != role
             && form.label == config.label
             && !config.skip_inbound_label_check
@@ -230,7 +233,8 @@ impl Node {
         if self.detector.catching_up {
             self.cx.table.expect(remote.header.nodes);
         }
-        let (mut fitting, mut has_others) = (0, false);
+        let mut fitting = 0;
+        let mut has_others = false;
         let mut misfit: Option<Arc<str>> = None;
         for record in remote.nodes().skip(FailureDetector::needless_records(&self.cx, remote)) {
             match record {
@@ -335,7 +339,8 @@ impl Node {
     /// Applies a peer's record of a member as if it were a gossip message. A member that the peer considers dead only
     /// becomes suspect here, so that it can refute.
     fn merge_record(&mut self, record: &NodeState<'_>, own_name: &Arc<str>, via: Path) {
-        let (incarnation, node) = (record.incarnation, record.name);
+        let incarnation = record.incarnation;
+        let node = record.name;
         let NodeState { addr, port, meta, versions, .. } = *record;
         let alive = Alive { incarnation, node, addr, port, meta, versions };
         match record.state {
@@ -486,7 +491,8 @@ pub(in crate::node) fn encode_record(
 
 /// Builds a state exchange with only these members. `of_serf` is Serf's part, without any members.
 fn exchange_of<'a>(join: bool, members: &[&'a Listed], mut of_serf: PushPullState<'a>) -> PushPull {
-    let (mut records, mut left) = (Vec::new(), Vec::new());
+    let mut records = Vec::new();
+    let mut left = Vec::new();
     for held in members {
         let name = &*held.identity.name;
         encode_record(&held.identity, None, held.incarnation, held.state, &mut records);

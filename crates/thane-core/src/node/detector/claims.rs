@@ -184,7 +184,8 @@ impl FailureDetector {
     }
 
     fn inquire(&mut self, cx: &mut Context, holder: Holder) {
-        let (name, addr) = (cx.own_name(), holder.addr);
+        let name = cx.own_name();
+        let addr = holder.addr;
         cx.notice(Level::Info, Subsystem::Serf, "name_held", Some(name.clone()), || {
             format!("other members know {name} at {addr}; checking whether it is still running there")
         });
@@ -211,14 +212,17 @@ impl FailureDetector {
 
     fn ping_holder(&mut self, cx: &mut Context) {
         let Some(Inquiry { holder, seq, .. }) = &self.claims.inquiry else { return };
-        let (to, ping) = (holder.addr, cx.encode_ping(*seq, &cx.table[cx.own].name));
+        let to = holder.addr;
+        let ping = cx.encode_ping(*seq, &cx.table[cx.own].name);
         cx.send(to, Receiver::Member(cx.own), Checksum::Omit, &[ping]);
     }
 
     /// Sends indirect pings, in case other members can reach the holder.
     fn ask_others_for_holder(&mut self, cx: &mut Context) {
         let Some(Inquiry { holder, seq, .. }) = &self.claims.inquiry else { return };
-        let (addr, seq, own) = (holder.addr, *seq, cx.own);
+        let addr = holder.addr;
+        let seq = *seq;
+        let own = cx.own;
         let message = cx.encode_indirect_ping(seq, &cx.own_name(), addr, false);
         let relays = cx.table.choose(&mut cx.rng, cx.config.indirect_checks, |id, entry| {
             id != own && entry.state == State::Alive && entry.addr() != addr
@@ -281,7 +285,9 @@ impl FailureDetector {
             return true;
         }
         if let Some(Inquiry { holder, .. }) = self.end_inquiry(cx) {
-            let (name, ours, theirs) = (cx.own_name(), cx.table[cx.own].addr(), holder.addr);
+            let name = cx.own_name();
+            let ours = cx.table[cx.own].addr();
+            let theirs = holder.addr;
             cx.notice(Level::Error, Subsystem::Serf, "name_conflict", Some(name.clone()), || {
                 format!("{name} is claimed by {theirs} and held by {ours}; names must be unique")
             });
@@ -307,7 +313,8 @@ impl FailureDetector {
     /// Returns whether a ping belongs to this node's own inquiry.
     pub(in crate::node) fn is_own_inquiry(&mut self, cx: &mut Context, ping: &Ping<'_>) -> bool {
         let own = &cx.table[cx.own];
-        let (ip, port) = (ip_from_bytes(ping.source_addr), ping.source_port);
+        let ip = ip_from_bytes(ping.source_addr);
+        let port = ping.source_port;
         let is_own = *ping.source_node == *own.name
             && ip.is_none_or(|ip| SocketAddr::new(ip.to_canonical(), port) == own.addr());
         let is_own = is_own && self.holder_refused(cx, ping.seq);
@@ -322,7 +329,9 @@ impl FailureDetector {
     /// Takes over the name from an unresponsive holder. A few members are notified directly, with one exchange each,
     /// and the rest by gossip.
     fn take_name(&mut self, cx: &mut Context, mut holder: Holder) {
-        let (name, from, to) = (cx.own_name(), holder.addr, cx.table[cx.own].addr());
+        let name = cx.own_name();
+        let from = holder.addr;
+        let to = cx.table[cx.own].addr();
         cx.counters.names_taken_over += 1;
         cx.notice(Level::Info, Subsystem::Serf, "name_moved", Some(name.clone()), || {
             format!("{name} no longer responds at {from}; its address is now {to}")
@@ -347,9 +356,13 @@ impl FailureDetector {
 
     /// Moves this node's name from `former` to the address that is now in the settings.
     pub(in crate::node) fn announce_move(&mut self, cx: &mut Context, former: Holder) {
-        let (name, addr) = (cx.own_name(), cx.config.advertise);
-        let (ip, port, meta) = (addr.ip().to_canonical(), addr.port(), &self.own_meta);
-        let (versions, abilities) = (cx.config.version_bytes(), cx.config.abilities);
+        let name = cx.own_name();
+        let addr = cx.config.advertise;
+        let ip = addr.ip().to_canonical();
+        let port = addr.port();
+        let meta = &self.own_meta;
+        let versions = cx.config.version_bytes();
+        let abilities = cx.config.abilities;
         cx.table.identify(cx.own, &Announced { name: &name, ip, port, meta, versions, abilities });
         self.take_name(cx, former);
         cx.member_updated(cx.own, Cause::Announced { incarnation: self.own_incarnation, via: Path::Local });
@@ -360,7 +373,8 @@ impl FailureDetector {
         taken.notified = cx.now;
         self.claims.is_unannounced = false;
         let incarnation = taken.from.incarnation.saturating_sub(1);
-        let (own, versions) = (cx.own, cx.announced_versions(cx.own));
+        let own = cx.own;
+        let versions = cx.announced_versions(cx.own);
         Self::broadcast_alive(cx, own, &versions, None);
         Self::attach_leave(cx, own, incarnation);
         cx.spread_at_once();

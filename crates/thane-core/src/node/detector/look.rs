@@ -159,7 +159,8 @@ impl FailureDetector {
     pub(in crate::node) fn tell_of_death(cx: &mut Context, id: MemberId, accuser: &str, via: Path) {
         let Path::Packet(from) = via else { return };
         if cx.config.detector.look_for_yourself && Self::speaks_from(cx, accuser, from) {
-            let (name, incarnation) = (cx.table[id].name.clone(), cx.table[id].incarnation);
+            let name = cx.table[id].name.clone();
+            let incarnation = cx.table[id].incarnation;
             let own = cx.own_name();
             let message = encoded(|out| Dead { incarnation, node: &name, from: &own }.encode(out));
             let checksum = cx.checksum_by_name(accuser);
@@ -178,7 +179,8 @@ impl FailureDetector {
 
     fn begin_look(&mut self, cx: &mut Context, id: MemberId, stage: Stage, lasts: Duration) -> Option<u32> {
         let entry = &cx.table[id];
-        let (target, addr) = (entry.name.clone(), entry.reached_at());
+        let target = entry.name.clone();
+        let addr = entry.reached_at();
         let fits = id != cx.own && entry.is_live() && Self::answers_over_tcp(cx, id);
         if !fits || cx.held.is_some() {
             return None;
@@ -189,7 +191,8 @@ impl FailureDetector {
             if begun(look) {
                 return None;
             }
-            let (seq, timer) = (*seq, look.timer);
+            let seq = *seq;
+            let timer = look.timer;
             cx.timers.cancel(timer);
             self.looks.remove(&seq);
         }
@@ -253,11 +256,13 @@ impl FailureDetector {
         look.tries += 1;
         look.pings += 1;
         look.asked = cx.now;
-        let (addr, target) = (look.addr, look.target.clone());
+        let addr = look.addr;
+        let target = look.target.clone();
         let ping = Bytes::from(cx.encode_ping(seq, &target));
         let entry = &cx.table[id];
         if let Some(suspicion) = entry.suspicion() {
-            let (incarnation, from) = (entry.incarnation, &suspicion.accusers()[0]);
+            let incarnation = entry.incarnation;
+            let from = &suspicion.accusers()[0];
             let accusation = encoded(|out| Suspect { incarnation, node: &target, from }.encode(out));
             // Put the accusation first, so that the ack to the ping can carry the refutation.
             cx.send_to_member(id, addr, &[accusation.into(), ping]);
@@ -415,12 +420,14 @@ impl FailureDetector {
     /// Declares a member failed if it has refused enough connections, given the number of other accusers.
     pub(in crate::node) fn judge(&mut self, cx: &mut Context, id: MemberId) {
         let entry = &cx.table[id];
-        let (name, incarnation) = (entry.name.clone(), entry.incarnation);
+        let name = entry.name.clone();
+        let incarnation = entry.incarnation;
         let Some(look) = self.looks.values().find(|look| look.target == name) else { return };
         let Some(suspicion) = entry.suspicion() else { return };
         let own = cx.own_name();
         let others = suspicion.accusers().iter().filter(|accuser| **accuser != own).count();
-        let (refusals, since) = (look.refusals, look.refused_since);
+        let refusals = look.refusals;
+        let since = look.refused_since;
         if refusals < Self::refusals_needed(cx, id, others)
             || self.too_many_refuse(cx)
             || others == 0 && Self::may_be_cut_off(cx, since)

@@ -142,13 +142,17 @@ impl FailureDetector {
     /// Learns a member's capabilities from an otherwise known announcement, because Serf members do not always forward
     /// them.
     fn learn_abilities(cx: &mut Context, id: MemberId, alive: &Alive<'_>) {
-        let (entry, abilities) = (&cx.table[id], Capabilities::announced(alive.versions));
+        let entry = &cx.table[id];
+        let abilities = Capabilities::announced(alive.versions);
         if alive.incarnation != entry.incarnation || abilities == Capabilities::NONE {
             return;
         }
         if entry.abilities == Capabilities::NONE && alive.versions[..6] == entry.versions {
             let identity: Arc<Identity> = entry.identity().clone();
-            let (name, ip, port, meta) = (&*identity.name, identity.ip, identity.port, &*identity.meta);
+            let name = &*identity.name;
+            let ip = identity.ip;
+            let port = identity.port;
+            let meta = &*identity.meta;
             let versions: [u8; 6] = identity.versions;
             cx.table.identify(id, &Announced { name, ip, port, meta, versions, abilities });
         }
@@ -301,7 +305,8 @@ impl FailureDetector {
         let found =
             networks::route(&cx.config.networks, &entry.meta).filter(|(_name, addr)| !entry.avoids(*addr));
         if entry.reach_at(found.map(|(_name, addr)| addr)) {
-            let (name, to) = (entry.name.clone(), entry.reached_at());
+            let name = entry.name.clone();
+            let to = entry.reached_at();
             let way = found
                 .map_or("its advertised address".to_owned(), |(network, _)| format!("on network {network}"));
             cx.notice(Level::Info, Subsystem::Memberlist, "member_route", Some(name.clone()), || {
@@ -319,7 +324,8 @@ impl FailureDetector {
     ) {
         let entry = &cx.table[id];
         let encode = || encode_alive(entry, versions);
-        let (name, is_usual) = (Some(&entry.name), *entry.identity().version_bytes() == *versions);
+        let name = Some(&entry.name);
+        let is_usual = *entry.identity().version_bytes() == *versions;
         let make = || Message::new(name, &encode());
         let ready = if is_usual { entry.identity().alive_message(entry.incarnation, make) } else { None };
         let message = ready.cloned().unwrap_or_else(|| cx.shared(name, &encode()));
@@ -364,7 +370,8 @@ impl FailureDetector {
             self.name_is_held(cx, Holder::new(theirs, alive.incarnation, alive.meta));
             return;
         }
-        let (name, ours) = (cx.table[id].name.clone(), cx.table[id].addr());
+        let name = cx.table[id].name.clone();
+        let ours = cx.table[id].addr();
         cx.notice(Level::Warn, Subsystem::Serf, "name_conflict", Some(name.clone()), || {
             format!("{name} is claimed by {theirs} and held by {ours}; names must be unique")
         });
@@ -387,7 +394,8 @@ impl FailureDetector {
         if entry.state == State::Forgotten && entry.status == Some(Status::Failed) {
             // State exchanges no longer list the member, and it may be unreachable from here. If it is alive, other
             // members forward the accusation to it.
-            let (name, from) = (entry.name.clone(), cx.own_name());
+            let name = entry.name.clone();
+            let from = cx.own_name();
             let suspect = Suspect { incarnation: entry.incarnation, node: &name, from: &from };
             Self::gossip_suspect(cx, id, &suspect);
         }
@@ -396,8 +404,10 @@ impl FailureDetector {
 
     /// Notifies a member that this node considers it suspect, dead or left.
     pub(in crate::node) fn say_what_is_held(cx: &mut Context, id: MemberId, to: SocketAddr) {
-        let (entry, from) = (&cx.table[id], &cx.table[cx.own].name);
-        let (incarnation, node) = (entry.incarnation, &*entry.name);
+        let entry = &cx.table[id];
+        let from = &cx.table[cx.own].name;
+        let incarnation = entry.incarnation;
+        let node = &*entry.name;
         let mut message = Vec::new();
         if entry.state == State::Suspect {
             Suspect { incarnation, node, from }.encode(&mut message);
@@ -549,7 +559,9 @@ impl FailureDetector {
     /// Moves the timer of a suspicion whose end has changed.
     fn reschedule_suspicion(cx: &mut Context, id: MemberId) {
         let Some(suspicion) = cx.table[id].suspicion() else { return };
-        let (ends, timer, serial) = (suspicion.ends(), suspicion.timer, suspicion.serial);
+        let ends = suspicion.ends();
+        let timer = suspicion.timer;
+        let serial = suspicion.serial;
         cx.timers.cancel(timer);
         let timer = cx.timers.set(ends.max(cx.now), Timer::SuspicionEnd { member: id, serial });
         if let Some(suspicion) = cx.table[id].suspicion_mut() {
@@ -594,7 +606,8 @@ impl FailureDetector {
             since: suspicion.since(),
             timeout: suspicion.total(),
         };
-        let (name, incarnation) = (cx.table[id].name.clone(), cx.table[id].incarnation);
+        let name = cx.table[id].name.clone();
+        let incarnation = cx.table[id].incarnation;
         let confirmations = suspicion.confirmations();
         cx.notice(Level::Info, Subsystem::Memberlist, "suspicion_expired", Some(name.clone()), || {
             format!(
@@ -737,9 +750,13 @@ impl FailureDetector {
         self.own_incarnation = self.own_incarnation.saturating_add(1);
         let own = cx.own;
         let entry = &cx.table[own];
-        let (before, name, ip, port) = (entry.state, entry.name.clone(), entry.ip, entry.port);
+        let before = entry.state;
+        let name = entry.name.clone();
+        let ip = entry.ip;
+        let port = entry.port;
         let changed = entry.meta != self.own_meta;
-        let (versions, abilities) = (cx.config.version_bytes(), cx.config.abilities);
+        let versions = cx.config.version_bytes();
+        let abilities = cx.config.abilities;
         let meta = &self.own_meta;
         cx.table.identify(own, &Announced { name: &name, ip, port, meta, versions, abilities });
         cx.table[own].incarnation = self.own_incarnation;

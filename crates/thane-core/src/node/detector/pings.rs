@@ -49,7 +49,8 @@ impl FailureDetector {
 
     pub(in crate::node) fn ping_arrived(&mut self, cx: &mut Context, from: SocketAddr, ping: &Ping<'_>) {
         if !ping.node.is_empty() && *ping.node != *cx.table[cx.own].name {
-            let (node, own) = (ping.node.to_owned(), cx.own_name());
+            let node = ping.node.to_owned();
+            let own = cx.own_name();
             cx.drop_message(Subsystem::Memberlist, "ping_for_another", || {
                 format!("{from} pinged {node} at the address of {own}; is an old address still in use?")
             });

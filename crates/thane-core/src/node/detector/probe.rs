@@ -108,8 +108,10 @@ impl FailureDetector {
         let seq = cx.next_seq();
         let span = cx.awareness.scale(cx.config.probe_interval);
         let entry = &cx.table[id];
-        let (name, addr, incarnation, state) =
-            (entry.name.clone(), entry.reached_at(), entry.incarnation, entry.state);
+        let name = entry.name.clone();
+        let addr = entry.reached_at();
+        let incarnation = entry.incarnation;
+        let state = entry.state;
         let deadline = cx.now + span;
         // If a check comes first, its timer sets the probe timeout when it fires.
         let look_after = Self::look_after(cx, id);
@@ -192,7 +194,8 @@ impl FailureDetector {
     pub(in crate::node) fn resume_probe(&mut self, cx: &mut Context, held: Time) {
         let now = cx.now;
         let Some(probe) = &mut self.prober.current else { return };
-        let (seq, deadline) = (probe.seq, probe.deadline);
+        let seq = probe.seq;
+        let deadline = probe.deadline;
         if now < deadline && probe.sent >= held {
             // The ping itself is only being sent now.
             probe.sent = now;
@@ -216,7 +219,9 @@ impl FailureDetector {
         if answers && probe.tcp == TcpProbe::NotTried {
             probe.tcp = TcpProbe::NoAnswer;
             if cx.now < probe.deadline {
-                let (addr, seq, target) = (probe.addr, probe.seq, probe.target.clone());
+                let addr = probe.addr;
+                let seq = probe.seq;
+                let target = probe.target.clone();
                 let allowed = probe.deadline.since(cx.now);
                 cx.dial_within(addr, Receiver::Member(id), Purpose::Ping { seq, target }, allowed);
             }
@@ -236,7 +241,8 @@ impl FailureDetector {
             nacks_expected += u32::from(nack);
             let target = &cx.table[target_id];
             let message = cx.encode_indirect_ping(seq, &target.name, (target.ip, target.port).into(), nack);
-            let (to, checksum) = (cx.table[*relay].reached_at(), cx.checksum_for(*relay));
+            let to = cx.table[*relay].reached_at();
+            let checksum = cx.checksum_for(*relay);
             cx.send_with_gossip(to, Receiver::Member(*relay), checksum, message);
             let name = cx.table[*relay].name.clone();
             asked.push((to, Relay { name, asked_to_nack: nack, nacked: false }));

@@ -355,7 +355,9 @@ impl FailureDetector {
     }
 
     fn complaint(&mut self, cx: &mut Context, id: MemberId, complainer: &Arc<str>) {
-        let (now, window, hash) = (cx.now, Self::window(cx), cx.table.hash_of(complainer));
+        let now = cx.now;
+        let window = Self::window(cx);
+        let hash = cx.table.hash_of(complainer);
         let number = hash ^ cx.table.hash_of(&cx.table[id].name).rotate_left(32);
         self.lives(cx, complainer);
         let Some(watched) = self.watch(cx, id) else { return };
@@ -398,7 +400,9 @@ impl FailureDetector {
 
     /// Returns the member's record, creating it if there is capacity.
     fn watch(&mut self, cx: &mut Context, id: MemberId) -> Option<&mut Watched> {
-        let (now, name, addr) = (cx.now, &cx.table[id].name, cx.table[id].reached_at());
+        let now = cx.now;
+        let name = &cx.table[id].name;
+        let addr = cx.table[id].reached_at();
         let hash = cx.table.hash_of(name);
         let is_known = self.steadiness.watched.contains_key(&hash);
         if id == cx.own || self.steadiness.watched.len() >= WATCHED_MAX && !is_known {
@@ -413,7 +417,8 @@ impl FailureDetector {
             self.steadiness.speakers.retain(|_, speaker| *speaker != hash);
             self.steadiness.speakers.insert(place(addr), hash);
         }
-        (watched.heard_of, watched.addr) = (now, addr);
+        watched.heard_of = now;
+        watched.addr = addr;
         Some(watched)
     }
 
@@ -428,7 +433,8 @@ impl FailureDetector {
 
     /// Starts a trial on behalf of the cluster, which may result in a complaint.
     fn try_member(&mut self, cx: &mut Context, id: MemberId) {
-        let (name, rest) = (&cx.table[id].name, Self::window(cx) / 10);
+        let name = &cx.table[id].name;
+        let rest = Self::window(cx) / 10;
         let tried = self.watched(cx, name).and_then(|watched| watched.tried);
         if self.may_try(cx, id) && self.has_news(cx, name) && tried.is_none_or(|at| cx.now.since(at) >= rest)
         {
@@ -452,7 +458,9 @@ impl FailureDetector {
     /// not yet enough from other members.
     fn has_news(&self, cx: &Context, name: &str) -> bool {
         let Some(watched) = self.watched(cx, name) else { return true };
-        let (now, window, own) = (cx.now, Self::window(cx), &cx.table[cx.own].name);
+        let now = cx.now;
+        let window = Self::window(cx);
+        let own = &cx.table[cx.own].name;
         let complained = watched
             .complaints
             .iter()
@@ -471,7 +479,8 @@ impl FailureDetector {
 
     fn begin_trial(&mut self, cx: &mut Context, id: MemberId) {
         let now = cx.now;
-        let (name, addr) = (cx.table[id].name.clone(), cx.table[id].reached_at());
+        let name = cx.table[id].name.clone();
+        let addr = cx.table[id].reached_at();
         let Some(watched) = self.watch(cx, id) else { return };
         watched.tried = Some(now);
         let number = cx.next_seq();
@@ -483,7 +492,9 @@ impl FailureDetector {
     /// Sends the next ping of a trial, or finishes the trial.
     pub(in crate::node) fn trial_step(&mut self, cx: &mut Context, number: u32) {
         let Some(trial) = self.steadiness.trials.get(&number) else { return };
-        let (target, addr, sent) = (trial.target.clone(), trial.addr, trial.pings.len());
+        let target = trial.target.clone();
+        let addr = trial.addr;
+        let sent = trial.pings.len();
         let Some(id) = cx.table.find(&target).filter(|id| cx.table[*id].is_live()) else {
             self.steadiness.trials.remove(&number);
             return;
@@ -512,7 +523,8 @@ impl FailureDetector {
             return false;
         };
         trial.answered += 1;
-        let (number, name) = (*number, trial.target.clone());
+        let number = *number;
+        let name = trial.target.clone();
         // Acks can be duplicated.
         let settled = PINGS.saturating_sub(trial.answered) < BELIEVED_OF_MANY;
         self.lives(cx, &name);
@@ -525,7 +537,8 @@ impl FailureDetector {
     fn trial_over(&mut self, cx: &mut Context, number: u32, id: MemberId) {
         let Some(trial) = self.steadiness.trials.remove(&number) else { return };
         let lost = PINGS.saturating_sub(trial.answered);
-        let (now, early) = (cx.now, cx.config.probe_interval * LIFE);
+        let now = cx.now;
+        let early = cx.config.probe_interval * LIFE;
         // Wait longer if every ping was acknowledged. Otherwise, another trial may be conclusive.
         let rest = if trial.pings.len() == trial.answered { REST } else { 1 };
         let rest = cx.config.probe_interval * rest;
@@ -561,7 +574,8 @@ impl FailureDetector {
     }
 
     fn is_trusted_hash(&self, cx: &Context, hash: u64) -> bool {
-        let (now, window) = (cx.now, Self::window(cx));
+        let now = cx.now;
+        let window = Self::window(cx);
         let watched = self.steadiness.watched.get(&hash);
         watched.is_none_or(|watched| {
             watched.unsteady.is_none() && watched.complaints_within(now, window) < QUIET
@@ -596,7 +610,8 @@ impl FailureDetector {
 
     /// The trusted members that are complaining about this member.
     fn trusted_complainers(&self, cx: &Context, name: &str) -> impl Iterator<Item = &Arc<str>> {
-        let (now, window) = (cx.now, Self::window(cx));
+        let now = cx.now;
+        let window = Self::window(cx);
         let complaints = self.watched(cx, name).map(|watched| watched.complaints.as_slice());
         let counts = move |complaint: &&Complaint| {
             now.since(complaint.at) < window && self.is_trusted_hash(cx, complaint.hash)
@@ -653,7 +668,8 @@ impl FailureDetector {
     /// Handles the return of a dead member. Returns true if it stays failed, because it was unsteady before it died or
     /// five members are complaining about it.
     pub(in crate::node) fn unsteady_returns(&mut self, cx: &mut Context, id: MemberId) -> bool {
-        let (now, name) = (cx.now, cx.table[id].name.clone());
+        let now = cx.now;
+        let name = cx.table[id].name.clone();
         if self.steadiness.watched.is_empty() || self.watched(cx, &name).is_none() {
             return false;
         }
@@ -661,7 +677,8 @@ impl FailureDetector {
         let judged = by.len() >= COMPLAINTS && Self::judges_steadiness(cx) && !self.too_many_are_unsteady(cx);
         let is_failed = cx.table[id].status == Some(Status::Failed);
         let Some(watched) = self.watched_mut(cx, &name) else { return false };
-        (watched.lived, watched.returned) = (Some(now), Some(now));
+        watched.lived = Some(now);
+        watched.returned = Some(now);
         let was_unsteady = watched.unsteady.is_some();
         if is_failed && !was_unsteady && judged {
             watched.unsteady = Some(now);
@@ -674,8 +691,10 @@ impl FailureDetector {
     /// Runs once per interval while members are watched. Restores members that are steady again, and forgets members
     /// without complaints.
     pub(in crate::node) fn steady_tick(&mut self, cx: &mut Context) {
-        (self.steadiness.ticking, self.steadiness.passed_on) = (false, 0);
-        let (now, window) = (cx.now, Self::window(cx));
+        self.steadiness.ticking = false;
+        self.steadiness.passed_on = 0;
+        let now = cx.now;
+        let window = Self::window(cx);
         // Sort by name, so that the hash key cannot affect behavior.
         let mut those: Vec<_> =
             self.steadiness.watched.iter().map(|(hash, watched)| (watched.name.clone(), *hash)).collect();

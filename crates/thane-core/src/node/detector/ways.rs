@@ -48,7 +48,8 @@ impl FailureDetector {
     pub(in crate::node) fn other_way(cx: &Context, id: MemberId) -> Option<SocketAddr> {
         let entry = &cx.table[id];
         let (_network, there) = networks::route(&cx.config.networks, &entry.meta)?;
-        let (announced, used) = (entry.addr(), entry.reached_at());
+        let announced = entry.addr();
+        let used = entry.reached_at();
         [there, announced].into_iter().find(|addr| *addr != used)
     }
 
@@ -65,7 +66,8 @@ impl FailureDetector {
     /// Pings a member at its other address, because it is silent at the address in use.
     pub(in crate::node) fn ask_elsewhere(&mut self, cx: &mut Context, id: MemberId) {
         let Some(to) = Self::other_way(cx, id) else { return };
-        let (name, seq) = (cx.table[id].name.clone(), cx.next_seq());
+        let name = cx.table[id].name.clone();
+        let seq = cx.next_seq();
         let ping = cx.encode_ping(seq, &name);
         if self.ways.asked.len() >= ASKED_ELSEWHERE_MAX {
             self.ways.asked.pop_first();

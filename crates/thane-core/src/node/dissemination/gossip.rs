@@ -108,7 +108,9 @@ impl Dissemination {
         if Self::is_silent(cx, layers) {
             return;
         }
-        let (own, now, window) = (cx.own, cx.now, cx.config.gossip_to_the_dead_time);
+        let own = cx.own;
+        let now = cx.now;
+        let window = cx.config.gossip_to_the_dead_time;
         let mut receivers = cx.choose_near(cx.config.gossip_nodes, |id, entry| {
             id != own
                 && match entry.state {
@@ -152,7 +154,8 @@ impl Dissemination {
                 cx.send_tunneled(id, &parts(&messages));
                 continue;
             }
-            let (to, checksum) = (cx.table[id].reached_at(), cx.checksum_for(id));
+            let to = cx.table[id].reached_at();
+            let checksum = cx.checksum_for(id);
             if cx.identities.is_some() && cx.send_secure(to, Receiver::Member(id), &parts(&messages)) {
                 continue;
             }

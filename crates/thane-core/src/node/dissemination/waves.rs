@@ -64,7 +64,8 @@ impl Dissemination {
 
     fn wave(cx: &mut Context, layers: &mut Layers) {
         cx.counters.extra_gossip_rounds += 1;
-        let (own, knowing) = (cx.own, std::mem::take(&mut cx.spread.knowing));
+        let own = cx.own;
+        let knowing = std::mem::take(&mut cx.spread.knowing);
         let mut receivers = cx.choose_near(cx.config.gossip_nodes, |id, entry| {
             id != own
                 && matches!(entry.state, State::Alive | State::Suspect)

@@ -125,7 +125,8 @@ impl Node {
     }
 
     fn hold_announcement(&mut self, alive: &Alive<'_>, token: PublicKey, via: Path) {
-        let (mut message, held) = (Vec::new(), &mut self.gatekeeper.held);
+        let mut message = Vec::new();
+        let held = &mut self.gatekeeper.held;
         alive.encode(&mut message);
         if message.len() > HELD_BYTES_MAX || held.len() >= HELD_MAX && !held.contains_key(alive.node) {
             return self.refuse_announcement(alive.node, &Refusal::UnknownToken.to_string());

@@ -77,8 +77,8 @@ impl Node {
         if identities.hints.get(&peer.addr) == Some(&Transport::Plain) {
             identities.hints.remove(&peer.addr);
         }
-        (state.peer, state.owes_records) =
-            (Some(peer.clone()), theirs.records != identities.directory.digest());
+        state.peer = Some(peer.clone());
+        state.owes_records = theirs.records != identities.directory.digest();
         // A member with a new key may repeat the announcement of its previous run, which this node would mistake for a
         // duplicate.
         let has_new_key =
@@ -232,7 +232,8 @@ impl Node {
             ExchangeError::Untrusted(reason)
         })?;
         if let Some(identities) = &mut self.cx.identities {
-            (identities.last_refusal, identities.refusals.unresolved) = (None, None);
+            identities.last_refusal = None;
+            identities.refusals.unresolved = None;
         }
         if let Some(name) = self.cx.stream_state(id).and_then(|state| state.expected.clone()) {
             // A layer chooses a member by its announced role, and a token with a lower role may cover the same name.

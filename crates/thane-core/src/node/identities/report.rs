@@ -140,7 +140,8 @@ impl Node {
     /// Returns the identities of all members, or `None` if identities are off.
     pub fn identity_report(&self) -> Option<IdentityReport> {
         let identities = self.cx.identities.as_ref()?;
-        let (directory, own) = (&identities.directory, identities.own.credential());
+        let directory = &identities.directory;
+        let own = identities.own.credential();
         let listed = self.cx.table.iter().filter_map(|(_, entry)| {
             Some(MemberIdentity {
                 name: entry.name.clone(),

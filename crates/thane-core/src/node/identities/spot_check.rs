@@ -49,8 +49,8 @@ impl Node {
         if !has_keys || self.gatekeeper.spot_checks.pending.is_some() {
             return false;
         }
-        let (records, seq) =
-            (identities.directory.digest(), self.gatekeeper.spot_checks.last_seq.wrapping_add(1));
+        let records = identities.directory.digest();
+        let seq = self.gatekeeper.spot_checks.last_seq.wrapping_add(1);
         let turn =
             Turn { body: self.ask_what_differs(events), sections: self.layers.open_sections(&mut self.cx) };
         let ask = SpotCheck::Ask { seq, records, turn };

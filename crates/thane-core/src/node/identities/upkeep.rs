@@ -86,7 +86,8 @@ impl Node {
     /// Starts the next background handshake. Half of the handshake limit is reserved for packets that are waiting for
     /// keys.
     pub(in crate::node) fn greet_next(&mut self) {
-        let (now, interval) = (self.cx.now, self.cx.config.probe_interval);
+        let now = self.cx.now;
+        let interval = self.cx.config.probe_interval;
         if self.cx.is_in_crowd() && self.gatekeeper.last_newcomer.is_some() {
             self.gatekeeper.last_crowd = Some(now);
         }

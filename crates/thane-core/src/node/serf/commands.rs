@@ -283,7 +283,8 @@ impl Node {
             if joining.open > 0 {
                 return;
             }
-            let (contacted, failed) = (joining.contacted, std::mem::take(&mut joining.failed));
+            let contacted = joining.contacted;
+            let failed = std::mem::take(&mut joining.failed);
             if contacted > 0 {
                 self.serf.send_join_intent(&mut self.cx);
             }

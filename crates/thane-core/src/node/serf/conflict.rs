@@ -80,14 +80,16 @@ impl Node {
         } else {
             vote.matching > vote.responses / 2
         };
-        let (matching, responses) = (vote.matching, vote.responses);
+        let matching = vote.matching;
+        let responses = vote.responses;
         if survives {
             self.cx.notice(Level::Info, Subsystem::Serf, "vote_won", None, || {
                 format!("majority in name conflict resolution [{matching} / {responses}]")
             });
             self.detector.announce_late(&mut self.cx);
         } else {
-            let (name, rival) = (self.cx.own_name(), vote.rival.0);
+            let name = self.cx.own_name();
+            let rival = vote.rival.0;
             self.cx.notice(Level::Error, Subsystem::Serf, "name_lost", Some(name.clone()), || {
                 format!("the name {name} belongs to {rival}; stopping this node")
             });

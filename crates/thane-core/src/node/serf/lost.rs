@@ -86,7 +86,8 @@ impl LostMembers {
     pub(in crate::node) fn timed_out(&mut self, cx: &mut Context, id: MemberId) {
         let entry = &cx.table[id];
         if entry.status == Some(Status::Failed) {
-            let (name, addr) = (entry.name.clone(), entry.reached_at());
+            let name = entry.name.clone();
+            let addr = entry.reached_at();
             self.remember(cx, name, addr);
         }
     }
@@ -123,7 +124,8 @@ impl LostMembers {
     fn drop_found(&mut self, cx: &mut Context) {
         let live = cx.table.iter().filter(|(_, entry)| entry.is_live());
         let taken: BTreeSet<SocketAddr> = live.map(|(_, entry)| entry.reached_at()).collect();
-        let (before, mut found) = (self.members.len(), 0);
+        let before = self.members.len();
+        let mut found = 0;
         self.members.retain(|name, lost| {
             let is_known = cx.is_listed(name);
             found += usize::from(is_known);
@@ -136,7 +138,8 @@ impl LostMembers {
     /// one.
     fn ask(&mut self, cx: &mut Context, at: usize) {
         let Some((name, lost)) = self.members.iter().nth(at) else { return };
-        let (name, to) = (Arc::clone(name), lost.addr);
+        let name = Arc::clone(name);
+        let to = lost.addr;
         if cx.now.since(lost.since) > LONG_LOST_TIME && cx.rng.below(LONG_LOST_RARITY) > 0 {
             return;
         }

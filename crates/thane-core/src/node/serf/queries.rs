@@ -108,7 +108,8 @@ impl Queries {
             Some(false) => return Verdict::default(),
             None => {
                 cx.counters.queries_too_old += 1;
-                let (name, ltime) = (query.name, query.ltime);
+                let name = query.name;
+                let ltime = query.ltime;
                 cx.notice(Level::Debug, Subsystem::Serf, "query_too_old", None, || {
                     format!("dropped query {name:?} with Lamport time {ltime}: it predates the join, or is too far \
                         behind this node's clock ({clock})")

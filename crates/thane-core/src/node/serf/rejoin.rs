@@ -51,7 +51,8 @@ impl Node {
         self.advance(now);
         self.restore_marks(restored.marks, restored.seen);
         let own = self.cx.own_name();
-        let (mut alive, mut failed) = (restored.alive, restored.failed);
+        let mut alive = restored.alive;
+        let mut failed = restored.failed;
         if let Some(former) = alive.iter().find(|peer| peer.name == own && !self.cx.is_own_address(peer.addr))
         {
             self.moved_from(former.addr);
@@ -210,9 +211,11 @@ impl Node {
     /// Restarts the search immediately, with the members that have failed if no others are being sought.
     pub(in crate::node) fn rejoin_failed_members(&mut self) {
         if self.rejoin.known.is_empty() {
-            (self.rejoin.known, self.rejoin.failed_from) = (self.to_restore().failed, 0);
+            self.rejoin.known = self.to_restore().failed;
+            self.rejoin.failed_from = 0;
         }
-        (self.rejoin.next, self.rejoin.pause) = (0, Duration::ZERO);
+        self.rejoin.next = 0;
+        self.rejoin.pause = Duration::ZERO;
         self.shuffle_known();
         self.rejoin_step();
     }

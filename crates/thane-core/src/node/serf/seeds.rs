@@ -296,7 +296,8 @@ impl Node {
 
     /// Whether another seed is a live member, or this node is the only seed.
     fn knows_a_seed(&mut self) -> bool {
-        let (own, places) = (self.cx.own, &self.seeds.places);
+        let own = self.cx.own;
+        let places = &self.seeds.places;
         let is_seed = |id: MemberId, entry: &Entry| {
             let is_place = places.contains(&entry.addr()) || places.contains(&entry.reached_at());
             is_place && id != own && entry.is_live()

@@ -321,7 +321,8 @@ impl Serf {
             return;
         }
         let enough = 2 * cx.config.broadcast_timeout + cx.config.leave_propagate_delay;
-        let (own, now) = (cx.own, cx.now);
+        let own = cx.own;
+        let now = cx.now;
         let overdue = cx.table.iter().filter(|(id, entry)| {
             *id != own
                 && entry.status == Some(Status::Leaving)
@@ -330,8 +331,9 @@ impl Serf {
         });
         let overdue: Vec<MemberId> = overdue.map(|(id, _)| id).take(QUERIED_MAX).collect();
         for id in overdue {
-            let (name, ltime, to) =
-                (cx.table[id].name.clone(), cx.table[id].status_ltime, cx.table[id].reached_at());
+            let name = cx.table[id].name.clone();
+            let ltime = cx.table[id].status_ltime;
+            let to = cx.table[id].reached_at();
             let mut message = Vec::new();
             SerfMessage::Leave(Leave { ltime, node: &name, prune: false }).encode(&mut message);
             cx.send_serf_directly(to, &name, &message);
@@ -355,8 +357,9 @@ impl Serf {
         }
         let failed = cx.table.failed()[at];
         let entry = &cx.table[failed];
-        let (to, name, says_its_name) =
-            (entry.reached_at(), entry.name.clone(), entry.protocol_max() >= TCP_PING_PROTOCOL_MIN);
+        let to = entry.reached_at();
+        let name = entry.name.clone();
+        let says_its_name = entry.protocol_max() >= TCP_PING_PROTOCOL_MIN;
         if cx.table.iter().any(|(id, other)| id != failed && other.is_live() && other.reached_at() == to) {
             // Another member has the address now, so the failed member is not there.
             return;

@@ -271,7 +271,8 @@ impl Decoder {
 
     /// Records a type error. Always returns `None`, which the caller can use as the value.
     fn wrong_type<T>(&mut self, key: &Key, path: &str, tree: &Tree, expected: &str) -> Option<T> {
-        let (found, value) = (tree.value.type_name(), &tree.value);
+        let found = tree.value.type_name();
+        let value = &tree.value;
         let value = if key.kind == Kind::Secret { "(not shown)".to_owned() } else { value.to_string() };
         let wanted = match expected {
             "bool" => "true or false",

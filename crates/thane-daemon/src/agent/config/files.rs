@@ -80,7 +80,8 @@ fn combine(files: impl Iterator<Item = Result<Contents, Rejected>>) -> anyhow::R
     if let [first, second, ..] = with_token.flat_map(|layer| &layer.secret_files).collect::<Vec<_>>()[..]
         && first != second
     {
-        let (first, second) = (first.display(), second.display());
+        let first = first.display();
+        let second = second.display();
         bail!(
             "Error: {first} and {second} both set join_token; keep only the file that is meant for this host"
         );

@@ -240,7 +240,8 @@ mod tests {
     /// Checks each merge rule with an earlier value, a later value, and the expected result.
     #[test]
     fn each_kind_merges_by_its_rule() {
-        let (text, int) = (|text: &str| Setting::Text(text.to_owned()), Setting::Int);
+        let text = |text: &str| Setting::Text(text.to_owned());
+        let int = Setting::Int;
         let duration = |nanos| Setting::Duration(GoDuration::from_nanos(nanos));
         for (name, earlier, later, expected) in [
             ("node_name", text("a"), text("b"), text("b")),

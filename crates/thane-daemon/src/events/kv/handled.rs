@@ -154,7 +154,8 @@ impl HandledKeys {
             read => read.map_err(Into::into).and_then(|bytes| parse(&bytes, &self.pattern)),
         };
         let keys = keys.unwrap_or_else(|problem| {
-            let (path, pattern) = (self.path.display(), &self.pattern);
+            let path = self.path.display();
+            let pattern = &self.pattern;
             warn!(target: "agent", "Cannot read {path}: {problem}; running the handler of {pattern} for every key");
             BTreeMap::new()
         });
@@ -194,7 +195,8 @@ impl HandledKeys {
         let mut is_failing = false;
         loop {
             self.changed.notified().await;
-            let (record, began) = (Arc::clone(&self), Instant::now());
+            let record = Arc::clone(&self);
+            let began = Instant::now();
             let Ok(saved) = spawn_blocking(move || record.save()).await else { return };
             if let Err(error) = &saved
                 && !is_failing
@@ -239,7 +241,8 @@ impl HandledKeys {
     }
 
     fn log_failure(&self, error: &io::Error) {
-        let (path, pattern) = (self.path.display(), &self.pattern);
+        let path = self.path.display();
+        let pattern = &self.pattern;
         warn!(target: "agent", "Cannot write {path}: {error}; the handler of {pattern} may run again after a restart");
     }
 

@@ -112,6 +112,7 @@ impl PairWatch {
                 }
             }
         });
-        (self.has_changed, self.pauses_until) = (false, Instant::now() + began.elapsed() * PAUSE_FACTOR);
+        self.has_changed = false;
+        self.pauses_until = Instant::now() + began.elapsed() * PAUSE_FACTOR;
     }
 }

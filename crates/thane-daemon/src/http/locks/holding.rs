@@ -30,7 +30,8 @@ pub(super) struct Holding {
 impl Holding {
     /// Releases the lock after a third of the lease, because the client has not had time to stop its work yet.
     fn release_later(&mut self) {
-        let (lock, delay) = (self.lock.take(), self.lease / 3);
+        let lock = self.lock.take();
+        let delay = self.lease / 3;
         tokio::spawn(async move {
             sleep(delay).await;
             drop(lock);

@@ -56,7 +56,8 @@ async fn every_metric() -> String {
         freshness: Freshness::Current,
         status: thane::kv::Status::default(),
     };
-    let (consistent, consistent_usage) = (Some(Freshness::Current), Some(ConsistentUsage::default()));
+    let consistent = Some(Freshness::Current);
+    let consistent_usage = Some(ConsistentUsage::default());
     replicas::write(
         &mut text,
         &Replicas {

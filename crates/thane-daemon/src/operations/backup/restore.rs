@@ -173,8 +173,8 @@ impl Caller {
         if let Some(records) = backup.operator {
             match self.call_if_enabled(OpenOperatorRecords).await? {
                 Some(access) => {
-                    let (node, records) =
-                        (self.call(OpenNode).await?, operator::restorable(&access, records)?);
+                    let node = self.call(OpenNode).await?;
+                    let records = operator::restorable(&access, records)?;
                     node.ensure_admitted()?;
                     Box::pin(self.ensure_members_stay(&node, &access.snapshot(), &records)).await?;
                     plan.operator = Some((access, records));
@@ -279,7 +279,8 @@ impl Plan {
     /// Rejects a backup that would delete every key of the cluster, unless the voters recognize it as their own. Clusters
     /// have no ID, so this is the sign of a mix-up.
     fn ensure_same_cluster(&self) -> Result<(), Error> {
-        let (mut present, mut saved) = (Vec::new(), BTreeSet::new());
+        let mut present = Vec::new();
+        let mut saved = BTreeSet::new();
         if let Some((kv, keys)) = &self.consistent {
             if keys.position.epoch != 0 && kv.read(|store| store.includes(keys.position)) {
                 return Ok(());
@@ -336,19 +337,22 @@ impl Plan {
             store::mark_incomplete(&section.kv).await?;
             let progress = |percent| show(format!("Restoring the store: {percent}%"));
             let tally = store::restore(section, "", progress).await?;
-            (report.store_keys, deletions.keys) = (Some(tally.restored), tally.deleted);
+            report.store_keys = Some(tally.restored);
+            deletions.keys = tally.deleted;
             deletions.expired = tally.expired;
             deletions.lacks_history = section.history.is_none() && !section.keys.is_empty();
         }
         if let Some(section) = &self.catalog {
             let progress = |percent| show(format!("Restoring external services: {percent}%"));
             let tally = store::restore(section, external::PREFIX, progress).await?;
-            (report.catalog_entries, deletions.external_records) = (Some(tally.restored), tally.deleted);
+            report.catalog_entries = Some(tally.restored);
+            deletions.external_records = tally.deleted;
         }
         if let Some(section) = &self.queries {
             let progress = |percent| show(format!("Restoring prepared queries: {percent}%"));
             let tally = store::restore(section, prepared::PREFIX, progress).await?;
-            (report.prepared_queries, deletions.prepared_queries) = (Some(tally.restored), tally.deleted);
+            report.prepared_queries = Some(tally.restored);
+            deletions.prepared_queries = tally.deleted;
         }
         if let Some((access, records)) = &self.operator {
             show("Restoring policies and tokens".to_owned());

@@ -223,7 +223,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_restore_to_an_empty_store_brings_back_the_original_writes() {
-        let (old, new) = (start("old").await, start("new").await);
+        let old = start("old").await;
+        let new = start("new").await;
         let kv = old.kv();
         kv.put("color", "blue").await.unwrap();
         kv.count("stock", 500).await.unwrap();

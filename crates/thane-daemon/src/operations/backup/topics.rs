@@ -72,7 +72,8 @@ pub(super) async fn restore(
     report: &mut RestoreReport,
     show: &(dyn Fn(String) + Sync),
 ) -> Result<(), Error> {
-    let (mut restored, mut published) = (0, 0);
+    let mut restored = 0;
+    let mut published = 0;
     for (number, topic) in (1..).zip(topics) {
         show(format!("Restoring topic {number} of {}", topics.len()));
         let missing = match summary(node, &topic.name).await? {
@@ -95,7 +96,8 @@ pub(super) async fn restore(
             report.kept_topics.push(topic.name.clone());
         }
     }
-    (report.topics, report.messages) = (Some(restored), Some(published));
+    report.topics = Some(restored);
+    report.messages = Some(published);
     Ok(())
 }
 
@@ -122,7 +124,8 @@ fn missing_messages<'a>(
 async fn publish(topic: &Topic, messages: &[Message]) -> Result<(), Error> {
     let mut messages = messages.iter().peekable();
     while messages.peek().is_some() {
-        let (mut batch, mut bytes) = (Vec::<Bytes>::new(), 0);
+        let mut batch = Vec::<Bytes>::new();
+        let mut bytes = 0;
         while let Some(message) =
             messages.next_if(|_| batch.len() < BATCH_MESSAGES_MAX && bytes < BATCH_BYTES)
         {
@@ -157,7 +160,8 @@ mod tests {
             ("partly expired", "bc", 0, None),
             ("expired", "", 200, None),
         ] {
-            let (saved, missing) = (messages("abc"), missing.map(messages));
+            let saved = messages("abc");
+            let missing = missing.map(messages);
             assert_eq!(
                 missing_messages(&saved, &messages(present), expired_before),
                 missing.as_deref(),

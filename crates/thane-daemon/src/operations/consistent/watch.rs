@@ -53,7 +53,8 @@ impl Operation for WatchConsistentKeys {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<KeyUpdates, Error> {
-        let (Self { prefix, watch, wait_ns, is_stale }, kv) = (self, cx.node().consistent_kv().await?);
+        let Self { prefix, watch, wait_ns, is_stale } = self;
+        let kv = cx.node().consistent_kv().await?;
         let open = |prefix: &str| {
             let watch = PairWatch::new(kv.clone(), Scope::Prefix(prefix.to_owned()), cx.principal.clone());
             Ok(Updates::Consistent(Box::new(watch.accepting_stale(is_stale))))

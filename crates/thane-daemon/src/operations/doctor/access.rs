@@ -15,8 +15,8 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
     let coverage = Coverage::read(&agent.node, survey).await;
     if coverage.has(Enforcement::Enforced) {
         // An open agent that is rebooting will serve the data when it returns.
-        let (departed, absent) =
-            (agent.node.acl_enforcement_of_departed().await, members::absent(&agent.node).await);
+        let departed = agent.node.acl_enforcement_of_departed().await;
+        let absent = members::absent(&agent.node).await;
         let absent = absent
             .iter()
             .map(|member| &*member.name)
@@ -25,7 +25,8 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
             Some(coverage.members(Enforcement::Open).chain(absent).map(str::to_owned).collect());
     }
     let Some(access) = agent.node.access().filter(|_| agent.authorizer.is_enforcing()) else { return };
-    let (settings, snapshot) = (agent.authorizer.settings(), access.snapshot());
+    let settings = agent.authorizer.settings();
+    let snapshot = access.snapshot();
     diagnosis.acl.acl_anonymous_policy.clone_from(&settings.anonymous_policy);
     diagnosis.acl.acl_dns_policy = Some(settings.dns_policy().to_owned());
     diagnosis.acl_missing_policies = diagnosis.acl.clone().into_wire();

@@ -42,7 +42,8 @@ impl Coverage {
 
 /// Logs an error for as long as other members enforce ACLs. Run it on an agent that does not enforce them.
 pub(crate) async fn warn_if_open(node: Node) {
-    let (mut pause, mut next_survey) = (POLL_MIN, Instant::now());
+    let mut pause = POLL_MIN;
+    let mut next_survey = Instant::now();
     loop {
         sleep(pause).await;
         pause = POLL_MAX.min(pause * 2);

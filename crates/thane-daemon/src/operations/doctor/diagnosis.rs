@@ -48,7 +48,8 @@ pub(crate) enum AskForKeys {
 impl Backend {
     /// Collects every section of the diagnosis.
     pub(super) async fn diagnose(&self, ask: AskForKeys) -> Diagnosis {
-        let (agent, node) = (&self.agent, &self.agent.node);
+        let agent = &self.agent;
+        let node = &self.agent.node;
         let (mut diagnosis, survey, unreachable, foreign_seeds) = tokio::join!(
             self.diagnostics.diagnose(node, ask),
             self.diagnostics.surveys.get(agent, ask),
@@ -151,8 +152,8 @@ impl Diagnostics {
             Some(Ok(report)) => {
                 diagnosis.health.keys_asked = Some(report.nodes as u64);
                 diagnosis.health.keys_answered = Some(report.responses as u64);
-                (diagnosis.keys, diagnosis.primary_keys) =
-                    (counts(&report.keys), counts(&report.primary_keys));
+                diagnosis.keys = counts(&report.keys);
+                diagnosis.primary_keys = counts(&report.primary_keys);
                 diagnosis.key_messages.clone_from(&report.messages);
             }
         }
@@ -164,7 +165,8 @@ impl Diagnostics {
             return;
         }
         known.asked = Some(Instant::now());
-        let (node, known) = (node.clone(), Arc::clone(&self.keys));
+        let node = node.clone();
+        let known = Arc::clone(&self.keys);
         tokio::spawn(async move {
             let report = list_keys(&node).await;
             known.lock().unwrap_or_else(PoisonError::into_inner).report = Some(report);
@@ -193,7 +195,8 @@ async fn unreachable_cells(node: &Node, ask: AskForKeys) -> Option<Texts> {
     let cells = node.cells();
     let own = cells.own().filter(|_| ask == AskForKeys::Now)?;
     let others = cells.list().into_iter().filter(|cell| cell.name != own.name && !cell.is_silent());
-    let (mut pongs, mut reasons) = (cells.ping(others.map(|cell| cell.name), PING_MAX), BTreeMap::new());
+    let mut pongs = cells.ping(others.map(|cell| cell.name), PING_MAX);
+    let mut reasons = BTreeMap::new();
     while let Some((cell, pong)) = pongs.next().await {
         let reason = match pong {
             Ok(_) => continue,
@@ -387,7 +390,8 @@ async fn dropped_packet(node: &Node) -> Option<DroppedPacket> {
 }
 
 async fn key_use(node: &Node) -> Option<KeyUse> {
-    let (uses, age) = (node.key_uses().await, node.key_age().await?);
+    let uses = node.key_uses().await;
+    let age = node.key_age().await?;
     uses.last().map(|used| KeyUse {
         packets: used.packets,
         streams: used.streams,

@@ -28,7 +28,8 @@ fn served(agent: &Agent) -> Option<KeySpace> {
 
 /// Counts the keys that `thane kv move` would move. Returns `None` until both replicas have loaded.
 pub(super) async fn count(agent: &Agent) -> Option<HiddenKeys> {
-    let (served, consistent) = (served(agent)?, agent.node.consistent_kv_if_there()?);
+    let served = served(agent)?;
+    let consistent = agent.node.consistent_kv_if_there()?;
     let store = Some(agent.node.kv()).filter(|store| store.freshness().is_loaded())?;
     let is_plain =
         |it: &Entry| matches!(it.value, Value::Register(_)) && it.ends.is_none() && !is_internal(&it.key);
@@ -43,21 +44,23 @@ pub(super) async fn count(agent: &Agent) -> Option<HiddenKeys> {
             pairs.filter(|it| it.holder.is_none() && store.get(&it.key).is_none()).take(COUNT_MAX).count()
         }
     });
-    let (count, has_switched) =
-        (counting.await.ok()? as u64, agent.has_switched_space.load(Ordering::Relaxed));
+    let count = counting.await.ok()? as u64;
+    let has_switched = agent.has_switched_space.load(Ordering::Relaxed);
     Some(HiddenKeys { served: served.name().to_owned(), count, has_switched })
 }
 
 /// Detects a change of key space since the last run, and logs a warning whenever keys become hidden.
 pub(crate) async fn warn_of_hidden_keys(agent: Arc<Agent>, data_dir: Option<PathBuf>) {
-    let (node, space) = (&agent.node, agent.served_space().unwrap_or(KeySpace::Store));
+    let node = &agent.node;
+    let space = agent.served_space().unwrap_or(KeySpace::Store);
     let file = data_dir.map(|directory| directory.join(FILE));
     let previous = file.as_ref().and_then(|file| KeySpace::named(std::fs::read_to_string(file).ok()?.trim()));
     agent.has_switched_space.store(previous == Some(space.other()), Ordering::Relaxed);
     if previous.is_none() {
         remember(file.as_deref(), space).await;
     }
-    let (mut interval, mut has_warned) = (INTERVAL_MIN, false);
+    let mut interval = INTERVAL_MIN;
+    let mut has_warned = false;
     while served(&agent).is_some() {
         let needs_replica = space == KeySpace::Consistent || agent.has_switched_space.load(Ordering::Relaxed);
         if needs_replica && matches!(node.authority().await, Ok(Some(_))) {

@@ -46,7 +46,8 @@ mod tests {
 
     #[test]
     fn readings_older_than_the_window_are_excluded() {
-        let (history, start) = (History::default(), Instant::now());
+        let history = History::default();
+        let start = Instant::now();
         let reading = |count| Readings::from([("drops", count)]);
         for minute in 0..9 {
             history.add(start + SAMPLE_INTERVAL * minute, reading(u64::from(minute) * 10));

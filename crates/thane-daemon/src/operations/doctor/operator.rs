@@ -31,11 +31,14 @@ pub(super) fn trusted_keys(node: &Node) -> String {
 
 pub(super) fn add(node: &Node, survey: &Survey, diagnosis: &mut Diagnosis) {
     let Some(access) = node.access() else { return };
-    let (status, snapshot, now) = (access.status(), access.snapshot(), access.now());
+    let status = access.status();
+    let snapshot = access.snapshot();
+    let now = access.now();
     let replica = &mut diagnosis.replica_operator;
     (replica.records, replica.records_max) = usage(status.grants.records, status.grants_max().records);
     (replica.bytes, replica.bytes_max) = usage(status.grants.bytes, status.grants_max().bytes);
-    (replica.bans, replica.untrusted) = (Some(status.bans.records), Some(status.untrusted));
+    replica.bans = Some(status.bans.records);
+    replica.untrusted = Some(status.untrusted);
     replica.disk = Some(if status.is_disk_failing { "failing" } else { "ok" }.to_owned());
     diagnosis.operator_keys.clone_from(&survey.operator_keys);
     diagnosis.operator_keys.insert(node.name().to_owned(), trusted_keys(node));

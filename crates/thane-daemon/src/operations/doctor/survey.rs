@@ -113,7 +113,8 @@ impl Surveys {
         let (started, survey) = &mut *self.lock();
         if started.is_none_or(|started| started.elapsed() >= AGE_MAX) {
             *started = Some(Instant::now());
-            let (node, surveys) = (node.clone(), self.clone());
+            let node = node.clone();
+            let surveys = self.clone();
             tokio::spawn(async move {
                 let survey = Survey::take(&node).await;
                 surveys.lock().1 = survey;

@@ -44,7 +44,9 @@ pub(super) fn behind_nat(
     let was_accused = evidence.iter().any(|piece| matches!(piece.state, State::Suspect | State::Dead));
     let source =
         joined_from.filter(|_| was_accused && matches!(member.status, Status::Alive | Status::Failed))?;
-    let (name, addr, port) = (&member.name, member.addr, member.addr.port());
+    let name = &member.name;
+    let addr = member.addr;
+    let port = member.addr.port();
     Some(vec![format!(
         "{name} joined from {source}, but advertises {addr} and has never responded there. It is probably behind NAT, such \
          as a container on a bridge network. Publish TCP and UDP port {port} on its host, and restart it with -advertise set \

@@ -9,8 +9,11 @@ use super::MemberNames;
 pub(super) fn sentence(evidence: &Evidence, before: Option<State>, member_names: &MemberNames) -> String {
     let who = |addr| member_names.describe(addr);
     let mut wording = Telling::default();
-    (wording.own, wording.kind, wording.who) = (&member_names.own, "agent", &who);
-    (wording.before, wording.at, wording.incarnation) =
-        (before, Some(evidence.at), Some(evidence.incarnation));
+    wording.own = &member_names.own;
+    wording.kind = "agent";
+    wording.who = &who;
+    wording.before = before;
+    wording.at = Some(evidence.at);
+    wording.incarnation = Some(evidence.incarnation);
     evidence.cause.sentence(&wording)
 }

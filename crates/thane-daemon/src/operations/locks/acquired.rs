@@ -65,7 +65,9 @@ impl Operation for RenewHolder {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        let (Self { session, locks }, backend, node) = (self, cx.backend, cx.node());
+        let Self { session, locks } = self;
+        let backend = cx.backend;
+        let node = cx.node();
         // The replica has applied the renewal when this returns, so it also has every earlier change.
         RenewSession(session).run(cx).await?;
         let kv = node.consistent_kv().await?;

@@ -73,7 +73,8 @@ impl Reports {
             let is_reached = voter.name == *leader || self.of(&voter.name).is_some_and(follows);
             Voter { is_reached, behind: None, ..voter.clone() }
         };
-        let (leader, term) = (leader.clone(), follower.term);
+        let leader = leader.clone();
+        let term = follower.term;
         let voters = follower.voters.iter().map(voter).collect();
         let status = VoterStatus { leader: Some(leader.clone()), term, voters, ..VoterStatus::default() };
         (reaches(follower, &leader) && has_majority(&status)).then_some((leader, status))
@@ -133,7 +134,8 @@ impl Reports {
 
     /// Assigns each cut link to one of its ends, choosing few voters. The remaining voters all reach each other.
     fn cut_voters(&self) -> BTreeMap<&str, Vec<&str>> {
-        let (mut links, mut voters) = (self.cut_links(), BTreeMap::new());
+        let mut links = self.cut_links();
+        let mut voters = BTreeMap::new();
         let count = |links: &BTreeSet<[&str; 2]>, name| links.iter().filter(|it| it.contains(&name)).count();
         while let Some(name) = links.iter().flatten().copied().max_by_key(|name| count(&links, *name)) {
             let others = links.iter().filter(|pair| pair.contains(&name)).flatten().copied();
@@ -152,7 +154,8 @@ impl Reports {
             Some((_, status)) => status.voters.clone(),
             None => self.statuses.keys().map(unknown).collect(),
         };
-        let (leader, cut) = (leader.map(|(name, _)| name), self.cut_voters());
+        let leader = leader.map(|(name, _)| name);
+        let cut = self.cut_voters();
         let row = |Voter { name, has_vote, is_reached, behind }: &Voter| {
             let status = self.of(name);
             let (state, problem) = match (status.and_then(|status| problem(name, status)), leader) {

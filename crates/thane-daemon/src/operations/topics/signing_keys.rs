@@ -26,7 +26,8 @@ impl Operation for TrustMemberKey {
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Write));
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let (node, Self { member, key }) = (cx.node(), self);
+        let node = cx.node();
+        let Self { member, key } = self;
         let key = if key.is_empty() { None } else { Some(read(&key)?) };
         node.trust_member_key(&member, key).await?;
         of_member(node, &member).await
@@ -39,7 +40,8 @@ impl Operation for DistrustMemberKey {
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Write));
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        let (node, Self { member, key }) = (cx.node(), self);
+        let node = cx.node();
+        let Self { member, key } = self;
         node.distrust_member_key(&member, read(&key)?).await?;
         of_member(node, &member).await
     }

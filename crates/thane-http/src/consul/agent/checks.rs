@@ -35,7 +35,8 @@ pub(super) fn routes() -> Router<Api> {
 
 async fn checks(ApiRequest { api, principal, params, .. }: ApiRequest) -> Result<Response, ApiError> {
     let filter = reads::filter(&params, &fields::CHECK)?;
-    let (mut checks, node) = (api.registry().checks(), api.node().name());
+    let mut checks = api.registry().checks();
+    let node = api.node().name();
     checks.retain(|own| match &own.service {
         Some(service) => principal.sees(Kind::Service, &service.name),
         None => principal.sees(Kind::Node, node),

@@ -190,7 +190,8 @@ async fn health_by_id(
     ApiRequest { api, principal, name: id, params }: ApiRequest,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let (service, checks) = (api.registry().service(&id), api.registry().checks());
+    let service = api.registry().service(&id);
+    let checks = api.registry().checks();
     principal.require(need_to_read(service.as_deref(), &id))?;
     let checks = ChecksByService::new(&checks);
     let (health, json) =
@@ -206,7 +207,8 @@ async fn health_by_name(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     principal.require(Need::read(Kind::Service, &name))?;
-    let (services, checks) = (api.registry().services(), api.registry().checks());
+    let services = api.registry().services();
+    let checks = api.registry().checks();
     let checks = ChecksByService::new(&checks);
     let services = services.iter().filter(|service| service.name == name);
     let (health, json): (Vec<_>, Vec<_>) =

@@ -17,14 +17,17 @@ const PING_TIMEOUT: Duration = Duration::from_secs(4);
 /// Lists contacts as `NAME.CELL`. Members of other cells are not monitored, so each contact is listed with the status
 /// of its cell.
 pub(super) async fn members(api: &Api, principal: &Principal) -> Result<Vec<Value>, ApiError> {
-    let (node, cells) = (api.node(), api.node().cells());
+    let node = api.node();
+    let cells = api.node().cells();
     let Some(own) = cells.own() else { return Ok(Vec::new()) };
     let others = cells.all().await.map_err(ApiError::internal)?.into_iter().filter(|cell| *cell != own.name);
-    let (mut pings, mut reachable) = (cells.ping(others, PING_TIMEOUT), BTreeSet::new());
+    let mut pings = cells.ping(others, PING_TIMEOUT);
+    let mut reachable = BTreeSet::new();
     while let Some((cell, pong)) = pings.next().await {
         reachable.extend(pong.is_ok().then_some(cell));
     }
-    let (local, mut entries) = (node.local_member().await, Vec::new());
+    let local = node.local_member().await;
+    let mut entries = Vec::new();
     for cell in cells.list() {
         for contact in
             cell.summary.contacts.iter().filter(|contact| principal.sees(Kind::Node, &contact.name))

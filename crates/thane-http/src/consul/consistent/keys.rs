@@ -133,7 +133,8 @@ async fn write(
         principal.require_session(&kv, session, api.node().name()).await.map_err(undecided)??;
     }
     // Copy the value, since the body may be a slice of a larger buffer.
-    let (key, value) = (key.into(), Bytes::copy_from_slice(&value));
+    let key = key.into();
+    let value = Bytes::copy_from_slice(&value);
     decide(
         &api,
         match condition {

@@ -44,7 +44,8 @@ async fn transact(
 ) -> Result<Response, ApiError> {
     let requests = parse(&body)?;
     let is_read = requests.iter().all(KeyRequest::is_read);
-    let (mut operations, mut failures) = (Vec::new(), Vec::new());
+    let mut operations = Vec::new();
+    let mut failures = Vec::new();
     for (op_index, request) in requests.iter().enumerate() {
         match request.parse() {
             Ok(operation) => operations.push(operation),
@@ -138,7 +139,8 @@ fn ensure_fits<'a>(pairs: impl IntoIterator<Item = &'a Pair>, mut bytes: usize) 
 
 /// Evaluates a transaction that only reads.
 fn read(store: &ConsistentStore, operations: &[Operation]) -> Outcome {
-    let (mut results, mut failures) = (Vec::new(), Vec::new());
+    let mut results = Vec::new();
+    let mut failures = Vec::new();
     for (at, operation) in operations.iter().enumerate() {
         results.extend(operation.reads(store).cloned());
         match operation {
@@ -254,7 +256,8 @@ impl ReadMeta {
 
 fn respond(outcome: &Outcome, meta: Option<ReadMeta>) -> Result<Response, ApiError> {
     let is_read = meta.is_some();
-    let (results, errors) = (outcome.as_deref().ok().map(Results), outcome.as_ref().err().map(Vec::as_slice));
+    let results = outcome.as_deref().ok().map(Results);
+    let errors = outcome.as_ref().err().map(Vec::as_slice);
     let mut response = blocking::json(&Document { results, errors, meta })?;
     if errors.is_some() {
         *response.status_mut() = StatusCode::CONFLICT;

@@ -105,7 +105,8 @@ impl Recent {
     pub(crate) fn follow(node: &thane::Node) -> Self {
         let recent = Self::default();
         let mut events = node.events();
-        let (name, catalog) = (node.name().to_owned(), node.services().catalog().clone());
+        let name = node.name().to_owned();
+        let catalog = node.services().catalog().clone();
         let shared = Arc::downgrade(&recent.0);
         tokio::spawn(async move {
             while let Some(event) = events.next().await {
@@ -165,8 +166,10 @@ mod tests {
         fn a_watch_gets_each_event_once_in_any_order_of_arrival(
             arrivals in proptest::collection::vec((1..6_u64, any::<bool>(), any::<bool>()), 1..20),
         ) {
-            let (mut log, mut known) = (Log::default(), 0);
-            let (mut expected, mut handled) = (Vec::new(), poll(&log, &mut known));
+            let mut log = Log::default();
+            let mut known = 0;
+            let mut expected = Vec::new();
+            let mut handled = poll(&log, &mut known);
             for (number, (ltime, is_deploy, polls)) in arrivals.into_iter().enumerate() {
                 let event = event(if is_deploy { "deploy" } else { "other" }, number.to_string(), ltime);
                 expected.extend(is_deploy.then_some(event.id));
@@ -182,7 +185,8 @@ mod tests {
 
     #[test]
     fn a_client_can_block_at_members_that_received_concurrent_events_in_different_orders() {
-        let (mut a, mut b) = (Log::default(), Log::default());
+        let mut a = Log::default();
+        let mut b = Log::default();
         for (at_a, at_b) in [("x", "y"), ("y", "x")] {
             a.add(event("deploy", at_a, 7));
             b.add(event("deploy", at_b, 7));

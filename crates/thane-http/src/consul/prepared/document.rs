@@ -187,7 +187,8 @@ impl TemplateDocument {
             "" => Ok(None),
             NAME_PREFIX_MATCH => {
                 let mut template = Template::default();
-                (template.regexp, template.remove_empty_tags) = (self.regexp, self.remove_empty_tags);
+                template.regexp = self.regexp;
+                template.remove_empty_tags = self.remove_empty_tags;
                 Ok(Some(template))
             }
             other => Err(ApiError::internal(format!(

@@ -106,7 +106,8 @@ pub(super) async fn target<'a>(network: &str, address: &'a str) -> Result<(&'a s
 fn named_port(services: &str, name: &str, network: &str) -> Option<u16> {
     services.lines().find_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
-        let (official, (port, protocol)) = (words.next()?, words.next()?.split_once('/')?);
+        let official = words.next()?;
+        let (port, protocol) = words.next()?.split_once('/')?;
         let matches =
             protocol == network && words.chain([official]).any(|word| word.eq_ignore_ascii_case(name));
         port.parse().ok().filter(|_| matches)

@@ -399,7 +399,9 @@ async fn a_server_may_respond_without_reading_the_request() {
     });
     // The second body is too large for the socket's buffer, so writing it fails.
     for body in [String::new(), "x".repeat(8 << 20)] {
-        let (url, method, header) = (format!("http://{address}/"), "POST".to_owned(), BTreeMap::new());
+        let url = format!("http://{address}/");
+        let method = "POST".to_owned();
+        let header = BTreeMap::new();
         let (health, output) = run(Probe::Http { url, method, header, body, tls_skip_verify: false }).await;
         assert_eq!(health, Health::Passing, "{output}");
     }
@@ -448,8 +450,8 @@ async fn an_address_without_a_host_is_the_local_machine() {
 #[test]
 fn a_refused_connection_outweighs_an_address_family_that_is_missing() {
     let problem = |errno: rustix::io::Errno| Problem::of_io("dial", &errno.into());
-    let (refused, no_ipv6) =
-        (problem(rustix::io::Errno::CONNREFUSED), problem(rustix::io::Errno::ADDRNOTAVAIL));
+    let refused = problem(rustix::io::Errno::CONNREFUSED);
+    let no_ipv6 = problem(rustix::io::Errno::ADDRNOTAVAIL);
     assert!(matches!(Problem::most_relevant(vec![no_ipv6.clone()]), Problem::Agent(_)));
     for problems in [vec![refused.clone(), no_ipv6.clone()], vec![no_ipv6, refused]] {
         assert_eq!(Problem::most_relevant(problems), Problem::Service("dial: connection refused".to_owned()));

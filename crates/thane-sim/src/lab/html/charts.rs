@@ -137,7 +137,8 @@ fn spreading(studies: &[(&str, &Study)]) -> Chart {
     let mut series = Vec::new();
     for (number, (name, study)) in studies.iter().enumerate() {
         let events: Vec<&Spread> = study.reports.iter().flat_map(|report| &report.events).collect();
-        let (mut points, mut band) = (Vec::new(), Vec::new());
+        let mut points = Vec::new();
+        let mut band = Vec::new();
         for percent in 1..=100_u32 {
             let share = f64::from(percent) / 100.0;
             let reached = |event: &&Spread| {

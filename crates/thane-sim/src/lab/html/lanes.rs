@@ -65,7 +65,8 @@ pub(super) fn lanes(report: &Report) -> Option<Lanes> {
     let first = timeline.entries.first()?.at;
     let last = timeline.entries.last()?.at;
     let room = ((last - first) * 0.05).max(0.5);
-    let (from, until) = ((first - room).max(0.0), (last + room).min(report.seconds.max(last)));
+    let from = (first - room).max(0.0);
+    let until = (last + room).min(report.seconds.max(last));
     let mut order: Vec<&str> = vec![&timeline.member];
     let mut by_lane: BTreeMap<&str, Vec<&Entry>> = BTreeMap::new();
     for entry in &timeline.entries {

@@ -12,7 +12,8 @@ use crate::lab::statistics::quantile;
 
 impl Play<'_> {
     pub(super) fn finish(mut self) -> Report {
-        let (zero, now) = (self.zero, self.world.now());
+        let zero = self.zero;
+        let now = self.world.now();
         let seconds = now.since(zero).as_secs_f64();
         let last = self.meter().sample(now, zero);
         if last.packets > 0 || self.samples.is_empty() {
@@ -99,7 +100,8 @@ impl Play<'_> {
             let counters = self.world.node(host).map(Node::counters);
             counters.map_or(0, |counters| counters.packets_dropped + counters.messages_dropped)
         };
-        let (tally, meter) = (self.world.tally(), self.world.observer());
+        let tally = self.world.tally();
+        let meter = self.world.observer();
         Some(Lied {
             sent: tally.lies_malformed + tally.lies_replayed + tally.lies_forged + tally.lies_impersonating,
             refused: self.world.hosts().map(refused).sum(),

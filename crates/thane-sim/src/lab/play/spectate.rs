@@ -68,7 +68,8 @@ impl Play<'_> {
         let faults = self.marks[spectator.faults..].iter().map(|mark| mark.what.clone()).collect();
         spectator.faults = self.marks.len();
         let Some(node) = self.world.node(host) else { return true };
-        let (now, happened) = (self.world.now(), happened.unwrap_or_default());
+        let now = self.world.now();
+        let happened = happened.unwrap_or_default();
         let is_last = now >= self.zero + self.setup.duration;
         let scene = Scene { now, node, happened, faults, is_last };
         (spectator.look)(scene)
@@ -84,7 +85,9 @@ mod tests {
     #[test]
     fn a_spectator_sees_failures_and_can_stop_the_run() {
         let setup = Setup::parse("nodes=5, fault=crash 1 at 2s, duration=30s").unwrap();
-        let (mut failed, mut faults, mut last) = (Vec::new(), Vec::new(), Time::ZERO);
+        let mut failed = Vec::new();
+        let mut faults = Vec::new();
+        let mut last = Time::ZERO;
         let report = watch(&setup, 3, |scene| {
             for (_, happening) in &scene.happened {
                 if let Happening::Member { what: MemberChange::Failed, change } = happening {

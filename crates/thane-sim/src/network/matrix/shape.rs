@@ -51,7 +51,8 @@ impl Shape {
 
     /// Detects the layout of the rows from `top` onward, and whether the first of them is a header.
     fn below(table: &Table<'_>, top: usize) -> Result<(Self, bool), Error> {
-        let (rows, width) = (table.rows.len() - top, table.width);
+        let rows = table.rows.len() - top;
+        let width = table.width;
         if rows < 2 || width < 2 {
             return Err(wrong_size(rows.min(width)));
         }
@@ -266,7 +267,8 @@ fn is_slip(one: &str, other: &str) -> bool {
         let letters = name.chars().filter(|c| c.is_alphanumeric() && !('\u{300}'..'\u{370}').contains(c));
         letters.collect::<String>().to_lowercase()
     };
-    let (one, other) = (plain(one), plain(other));
+    let one = plain(one);
+    let other = plain(other);
     let has_digits = one.contains(|it: char| it.is_ascii_digit());
     one == other || (!has_digits && one.chars().count() > 4 && edit_distance(&one, &other) < 2)
 }

@@ -94,7 +94,8 @@ mod tests {
 
     #[test]
     fn the_grids_match_the_paper_and_the_sample_represents_them() {
-        let (full, sample) = (Grid::full(), Grid::sample());
+        let full = Grid::full();
+        let sample = Grid::sample();
         assert_eq!((full.interval.len() * REPEATS, full.threshold.len() * REPEATS), (4320, 540));
         assert_eq!(sample.interval.iter().map(|(_, weight)| weight).sum::<u32>(), 432);
         assert!(sample.interval.iter().all(|(cell, _)| full.interval.contains(&(*cell, 1))));

@@ -223,7 +223,8 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         (grid.interval.len() + grid.threshold.len()) * options.repeats.max(1) * rules
     };
     let tuning_grid = if options.full { Grid::full() } else { Grid::tuning_sample() };
-    let (first, then) = (runs(&grid, ROWS.len()), runs(&tuning_grid, tuning_rules().len()));
+    let first = runs(&grid, ROWS.len());
+    let then = runs(&tuning_grid, tuning_rules().len());
     let collected = collect(&ROWS, &grid, &options, &|done, _| progress(done, first + then));
     let runs = if options.full {
         format!("{} Interval runs per row, as in the paper", grid.interval.len() * options.repeats)
@@ -361,7 +362,8 @@ fn latency_table(collected: &[Collected], runs: usize) -> PaperTable {
 fn load_table(collected: &[Collected], runs: &str) -> PaperTable {
     // The paper gives totals. A run has 128 members and lasts about 130 s.
     const MEMBER_SECONDS: f64 = INTERVAL_RUNS * 128.0 * 130.0;
-    let (messages, bytes) = (collected[0].messages(), collected[0].bytes());
+    let messages = collected[0].messages();
+    let bytes = collected[0].bytes();
     let paper_swim = PUBLISHED[0].load;
     let cells = |results: &Collected, paper: Option<&figures::Published>| {
         let load = paper.map(|row| row.load);
@@ -408,7 +410,8 @@ fn tuning_rules() -> Vec<Rules> {
 fn tuning_tables(grid: &Grid, options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let rules = tuning_rules();
     let collected = collect(&rules, grid, options, progress);
-    let (swim, others) = (&collected[0], collected.iter().zip(&rules).skip(1));
+    let swim = &collected[0];
+    let others = collected.iter().zip(&rules).skip(1);
     let values = |results: &Collected| {
         let false_positives = [results.false_positives(None), results.false_positives_healthy(None)];
         results.latencies().chain(false_positives.map(Some)).collect::<Vec<_>>()

@@ -53,8 +53,8 @@ pub(super) fn with_topics(config: &mut Config) {
 
 impl Cluster {
     pub(super) fn empty(seed: u64, quality: Quality, configure: fn(&mut Config)) -> Self {
-        let (world, operator) =
-            (World::observed(seed, quality, Log::default()), SigningKey::from_seed(&[0; 32]).unwrap());
+        let world = World::observed(seed, quality, Log::default());
+        let operator = SigningKey::from_seed(&[0; 32]).unwrap();
         Self { world, operator, tokens: Vec::new(), identities: Vec::new(), configure, seeds: 0 }
     }
 
@@ -100,7 +100,8 @@ impl Cluster {
     }
 
     pub(super) fn settings(&self, at: usize, mode: Mode) -> Option<HostIdentity> {
-        let (identity, operator_keys) = (self.identities[at].clone(), vec![self.operator.public_key()]);
+        let identity = self.identities[at].clone();
+        let operator_keys = vec![self.operator.public_key()];
         (mode != Mode::Off).then_some(HostIdentity { identity, mode, operator_keys, bug: None })
     }
 
@@ -143,7 +144,8 @@ impl Cluster {
     pub(super) fn is_whole(world: &World<Log>) -> bool {
         let running = || world.hosts().filter_map(|host| world.node(host));
         let lists = |node: &Node, other: &Node| {
-            let (member, truth) = (node.member(&other.config().name), other.local());
+            let member = node.member(&other.config().name);
+            let truth = other.local();
             member.is_some_and(|member| member.status == Status::Alive && member.addr == truth.addr)
         };
         running().all(|node| running().all(|other| lists(node, other)))

@@ -279,7 +279,8 @@ fn a_revoked_member_stays_out_after_a_checkpoint_has_forgotten_it() {
     const SERIAL: u64 = 1 << 41;
     let mut cluster = Cluster::new(&[Mode::Required; 4], |_| ());
     cluster.world.crash(host(2), Crash::Machine);
-    let (key, operator) = (cluster.identities[3].credential().key(), &cluster.operator);
+    let key = cluster.identities[3].credential().key();
+    let operator = &cluster.operator;
     let revocation = revoke_member(operator, &key, "m3", SERIAL).unwrap();
     let mut known: Vec<_> = cluster.tokens.iter().map(|token| token.record().clone()).collect();
     known.extend((0..65).map(|id| operator.sign("activity", &[id], SERIAL, b"").unwrap()));
@@ -419,7 +420,8 @@ fn members_with_another_label_are_refused() {
 #[test]
 fn datagram_keys_are_renewed_every_day() {
     let mut cluster = Cluster::new(&[Mode::Required; 2], |config| {
-        (config.probe_interval, config.push_pull_interval) = (600 * SECOND, 36_000 * SECOND);
+        config.probe_interval = 600 * SECOND;
+        config.push_pull_interval = 36_000 * SECOND;
     });
     let kept =
         |cluster: &Cluster| cluster.outputs(0).filter(|it| matches!(it, Output::KeepKeys { .. })).count();
@@ -436,7 +438,8 @@ fn datagram_keys_are_renewed_every_day() {
 fn a_ping_that_waits_for_keys_measures_no_round_trip() {
     let latency = Latency::Uniform { from: SECOND / 50, to: SECOND / 50 };
     let mut cluster = Cluster::empty(3, Quality { latency, ..Quality::good() }, |config| {
-        (config.probe_interval, config.probe_timeout) = (SECOND / 2, SECOND * 2 / 5);
+        config.probe_interval = SECOND / 2;
+        config.probe_timeout = SECOND * 2 / 5;
     });
     for at in 0..12 {
         cluster.add(&name(at), Role::Member);

@@ -195,8 +195,8 @@ fn recorded_packets_cannot_be_replayed() {
         cluster.world.restart(host(WITNESS));
         let tap = Wiretap::on(cluster, WITNESS);
         cluster.world.run_for(10 * SECOND);
-        let (thief, packet) =
-            (cluster.add("thief", Role::Member), tap.received.lock().unwrap().pop().unwrap());
+        let thief = cluster.add("thief", Role::Member);
+        let packet = tap.received.lock().unwrap().pop().unwrap();
         let before = cluster.node(WITNESS).counters().packets_received;
         (0..COPIES).for_each(|_| cluster.world.forge_packet(host(thief), host(WITNESS), &packet));
         cluster.world.run_for(SECOND / 10);
@@ -364,8 +364,8 @@ fn a_member_cannot_announce_tags_for_another() {
     is_prevented(
         |_| (),
         |cluster, _| {
-            let (genuine, meta) =
-                (announcement(cluster, VICTIM), tags::encode(&[("role".into(), "db".into())].into()));
+            let genuine = announcement(cluster, VICTIM);
+            let meta = tags::encode(&[("role".into(), "db".into())].into());
             let forged = Alive { incarnation: 50, meta: Some(&meta), ..alive(&genuine) };
             forge(cluster, &encoded(|out| forged.encode(out)));
             cluster.world.run_for(SECOND);
@@ -409,7 +409,8 @@ fn a_member_cannot_invent_members() {
 
 #[test]
 fn a_member_cannot_lock_a_name_out_with_the_highest_incarnation() {
-    let (incarnation, node) = (u32::MAX, "m1");
+    let incarnation = u32::MAX;
+    let node = "m1";
     for message in [
         encoded(|out| Suspect { incarnation, node, from: "m3" }.encode(out)),
         encoded(|out| Dead { incarnation, node, from: "m3" }.encode(out)),

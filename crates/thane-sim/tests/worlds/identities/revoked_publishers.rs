@@ -20,7 +20,8 @@ fn read(cluster: &mut Cluster, at: usize) -> (Vec<Bytes>, u64) {
     let TopicAnswer::Read { items, .. } = cluster.topics(at, read) else {
         panic!("a read has another result")
     };
-    let (mut payloads, mut lost) = (Vec::new(), 0);
+    let mut payloads = Vec::new();
+    let mut lost = 0;
     for item in items {
         match item {
             Delivery::Message { payload, .. } => payloads.push(payload),

@@ -65,7 +65,8 @@ fn members_that_join_together_never_serve_a_partial_copy() {
         let deadline = world.now() + Duration::from_secs(10);
         while !all_current(&world, &newcomers) {
             for host in &newcomers {
-                let (keys, freshness) = (world.store(*host).unwrap().len(), freshness(&world, *host));
+                let keys = world.store(*host).unwrap().len();
+                let freshness = freshness(&world, *host);
                 assert!(
                     keys == KEYS || freshness == Freshness::Loading,
                     "seed {seed}: {freshness}, {keys} keys"
@@ -84,7 +85,8 @@ fn members_that_join_together_never_serve_a_partial_copy() {
 fn returns_with_every_change(keys: usize, change: impl Fn(&str) -> Edit) {
     let keys: Vec<_> = (0..keys).map(|key| format!("key/{key}")).collect();
     let mut cluster = Cluster::new(0, Quality::good(), &[false, true]);
-    let (stayer, returner) = (cluster.hosts[0], cluster.hosts[1]);
+    let stayer = cluster.hosts[0];
+    let returner = cluster.hosts[1];
     for batch in keys.chunks(100) {
         cluster.write(0, batch.iter().map(|key| put(key, "old")).collect()).unwrap();
     }
@@ -106,7 +108,8 @@ fn returns_with_every_change(keys: usize, change: impl Fn(&str) -> Edit) {
         cluster.world.run_for(Duration::from_micros(200));
     }
     assert_eq!(freshness(&cluster.world, returner), Freshness::Current);
-    let (expected, actual) = (contents(cluster.view(0)), contents(cluster.view(1)));
+    let expected = contents(cluster.view(0));
+    let actual = contents(cluster.view(1));
     let outdated = keys.iter().filter(|key| actual.get(*key) != expected.get(*key)).count();
     assert_eq!(outdated, 0);
 }
@@ -246,7 +249,8 @@ fn a_cluster_that_shrinks_is_current_while_it_has_a_quorum() {
 #[test]
 fn the_side_without_a_quorum_is_stale_however_large_it_is() {
     let (mut world, hosts) = with_voters(7, 3);
-    let (quorum, others) = (&hosts[1..3], [&hosts[..1], &hosts[3..]].concat());
+    let quorum = &hosts[1..3];
+    let others = [&hosts[..1], &hosts[3..]].concat();
     world.partition(quorum);
     world.run_for(MINUTE);
     assert!(all_current(&world, quorum));

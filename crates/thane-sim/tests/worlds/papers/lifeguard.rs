@@ -38,7 +38,8 @@ fn swim_and_lifeguard_come_out_as_published_and_our_rules_accuse_nobody_falsely(
     let threshold = vec![Fault { members: 32, block, between: None }];
     let grid = Grid { interval: cells(8), threshold };
     let collected = collect(&[ROWS[0], ROWS[4]], &grid, &options, &|_, _| {});
-    let (swim, lifeguard) = (&collected[0], &collected[1]);
+    let swim = &collected[0];
+    let lifeguard = &collected[1];
     for (name, it, published) in [("SWIM", swim, 12.44), ("Lifeguard", lifeguard, 12.45)] {
         let median = it.first(0.5).unwrap();
         assert!(
@@ -65,14 +66,16 @@ fn swim_and_lifeguard_come_out_as_published_and_our_rules_accuse_nobody_falsely(
     // The kernels of stalled members still respond, so `eager` has no reason to fail them any sooner.
     for (name, it) in [("Thane", &collected[0]), ("eager", &collected[1])] {
         assert!(in_all_cells(it) < 0.5, "{name}: {} false positives", in_all_cells(it));
-        let (first, last) = (it.first(0.5).unwrap(), it.first(1.0).unwrap());
+        let first = it.first(0.5).unwrap();
+        let last = it.first(1.0).unwrap();
         assert!(
             (11.5..13.0).contains(&first) && last < 20.0,
             "{name}: first detection {first} s, at most {last} s"
         );
         // Occasionally a member misses the update and gets it in the next state exchange, which happens every 90 s with
         // 128 members.
-        let (most, last) = (it.back(0.9).unwrap(), it.back(1.0).unwrap());
+        let most = it.back(0.9).unwrap();
+        let last = it.back(1.0).unwrap();
         assert!(
             most < 1.0 && last < 180.0,
             "{name}: 90% of the members were back after {most} s, and the last after {last} s"

@@ -14,7 +14,8 @@ fn a_crash_is_first_found_when_the_analysis_says() {
     let seeds = seeds(1, 200);
     for size in [6, 28] {
         let found = for_each(&seeds, 2, |seed| first_detection(size, *seed), |_| {});
-        let (ours, expected) = (found.iter().sum::<f64>() / found.len() as f64, periods_expected(size));
+        let ours = found.iter().sum::<f64>() / found.len() as f64;
+        let expected = periods_expected(size);
         // The standard deviation is about one period, so this is three standard errors.
         assert!((ours - expected).abs() < 0.21, "{size} members: {ours} periods, expected {expected}");
     }
@@ -31,7 +32,8 @@ fn false_positives_are_as_many_as_the_formula_says() {
     let runs = for_each(&seeds(2, 2), 2, |seed| false_positives(0.95, 1, *seed), |_| {});
     let (all, failed) = runs.iter().fold((0, 0), |sum, run| (sum.0 + run.0, sum.1 + run.1));
     let share = false_positive_expected(0.95, 1) / FIRST_DETECTION;
-    let (expected, deviation) = (share * all as f64, (share * (1.0 - share) * all as f64).sqrt());
+    let expected = share * all as f64;
+    let deviation = (share * (1.0 - share) * all as f64).sqrt();
     assert!(all > 11_000);
     assert!(
         (failed as f64 - expected).abs() < 4.0 * deviation,

@@ -66,7 +66,8 @@ fn members_that_join_together_never_serve_a_partial_copy() {
             assert!(world.now() < deadline, "seed {seed}: still loading");
             world.run_for(Duration::from_micros(200));
             for host in &newcomers {
-                let (records, freshness) = (records(&world, *host, 3), freshness(&world, *host));
+                let records = records(&world, *host, 3);
+                let freshness = freshness(&world, *host);
                 assert!(
                     records == 3 * EACH || freshness == Freshness::Loading,
                     "seed {seed}: {freshness}, {records} records"

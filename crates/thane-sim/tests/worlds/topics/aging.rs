@@ -123,7 +123,8 @@ fn sorted(mut texts: Vec<String>) -> Vec<String> {
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn publishers_are_forgotten_and_no_subscriber_notices() {
     for (seed, order) in (0..).zip(["none", "sender", "causal"]) {
-        let (mut aging, mut from) = (Aging::new(seed, 3, &[("order", order)]), StartAt::Oldest);
+        let mut aging = Aging::new(seed, 3, &[("order", order)]);
+        let mut from = StartAt::Oldest;
         aging.publish(2, "before a long silence");
         let mut read = aging.age(LONG, &mut from);
         let remembered = aging.publishers(1);
@@ -155,11 +156,13 @@ fn publishers_are_forgotten_and_no_subscriber_notices() {
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_that_returns_after_months_delivers_only_what_never_left_it() {
     for seed in 0..2 {
-        let (mut aging, mut from) = (Aging::new(seed, 3, &[]), StartAt::Oldest);
+        let mut aging = Aging::new(seed, 3, &[]);
+        let mut from = StartAt::Oldest;
         let mut read = aging.age(if seed % 2 == 0 { 1 } else { LONG }, &mut from);
         aging.publish(2, "shared");
         aging.churn(5);
-        let (away, mut from_there) = (aging.host(2), StartAt::Oldest);
+        let away = aging.host(2);
+        let mut from_there = StartAt::Oldest;
         read_all(&mut aging.cluster, 2, &mut from_there, 999);
         aging.cluster.world.partition(&[away]);
         aging.publish(2, "acknowledged");
@@ -185,8 +188,8 @@ fn a_member_that_returns_after_months_delivers_only_what_never_left_it() {
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_that_offers_the_messages_of_forgotten_publishers_causes_no_duplicates() {
     // The messages expire everywhere, except on the member that is cut off.
-    let (mut aging, mut from) =
-        (Aging::new(0, 3, &[("keep", "50"), ("keep-seconds", "30000000")]), StartAt::Oldest);
+    let mut aging = Aging::new(0, 3, &[("keep", "50"), ("keep-seconds", "30000000")]);
+    let mut from = StartAt::Oldest;
     let mut read = aging.age(2, &mut from);
     let away = aging.host(2);
     aging.cluster.world.partition(&[away]);
@@ -207,7 +210,8 @@ fn a_member_that_offers_the_messages_of_forgotten_publishers_causes_no_duplicate
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_short_absence_is_reported_exactly_and_a_long_partition_loses_nothing() {
-    let (mut aging, mut from) = (Aging::new(0, 4, &[("keep-seconds", "30000")]), StartAt::Oldest);
+    let mut aging = Aging::new(0, 4, &[("keep-seconds", "30000")]);
+    let mut from = StartAt::Oldest;
     let mut read = aging.age(LONG, &mut from);
     let mut from_there = StartAt::Oldest;
     read_all(&mut aging.cluster, 2, &mut from_there, 999);
@@ -238,9 +242,11 @@ fn a_short_absence_is_reported_exactly_and_a_long_partition_loses_nothing() {
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn forgetting_waits_for_an_older_release() {
     let older = Capabilities::SHORT_PINGS | Capabilities::DIGESTS | Capabilities::REACH_CHECK;
-    let (mut aging, mut from) = (Aging::new(0, 3, &[("token", "ed25519")]), StartAt::Oldest);
+    let mut aging = Aging::new(0, 3, &[("token", "ed25519")]);
+    let mut from = StartAt::Oldest;
     let mut read = aging.age(LONG, &mut from);
-    let (old, before) = (aging.add_member(older), aging.publishers(1));
+    let old = aging.add_member(older);
+    let before = aging.publishers(1);
     read.extend(aging.age(LONG, &mut from));
     aging.assert_converges();
     assert_eq!([aging.publishers(1), aging.publishers(old)], [before + LONG * CHURN; 2]);
@@ -275,7 +281,9 @@ fn a_topic_with_more_publishers_than_fit_in_a_message_converges_and_goes_quiet()
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_portable_cursor_stays_exact_and_follows_the_retained_publishers() {
     let mut aging = Aging::new(0, 3, &[]);
-    let (mut cursor, mut read, mut lengths) = (PortableCursor::default(), Vec::new(), Vec::new());
+    let mut cursor = PortableCursor::default();
+    let mut read = Vec::new();
+    let mut lengths = Vec::new();
     let Ok(TopicAnswer::Read { next, .. }) = aging
         .cluster
         .ask(1, TopicCommand::Read { topic: TOPIC.to_owned(), from: StartAt::Oldest, count: 1, bytes: 1 })

@@ -127,7 +127,8 @@ pub(super) fn resume(
     at: usize,
     from: &mut PortableCursor,
 ) -> (Vec<Delivery>, Option<Moved>) {
-    let (mut all, mut first) = (Vec::new(), None);
+    let mut all = Vec::new();
+    let mut first = None;
     loop {
         // Subscribers keep cursors as text.
         let from_text = from.to_string().parse().unwrap();

@@ -61,7 +61,8 @@ pub(super) fn table_lines(world: &World, colours: Colours, columns: usize) -> Ve
         2 + world.numbers().map(|member| tags(member).len()).max().unwrap_or(0).max("TAGS".len());
     // This includes the frame's indent.
     let with_addresses = 2 + name_width + 17 + 9 + seen;
-    let (has_addresses, has_tags) = (with_addresses <= columns, with_addresses + tags_width <= columns);
+    let has_addresses = with_addresses <= columns;
+    let has_tags = with_addresses + tags_width <= columns;
     let mut head = vec![format!("{:name_width$}", "MEMBER")];
     head.extend(has_addresses.then(|| format!("{:15}", "ADDRESS")));
     head.push(format!("{:7}", "STATUS"));
@@ -149,7 +150,8 @@ fn marked(headline: &str, colours: Colours, size: Size) -> Vec<String> {
 /// Renders the checklist of completed, current and upcoming steps, wrapped as needed.
 fn progress(ticks: &[Tick], colours: Colours, size: Size) -> Vec<String> {
     let awaited = ticks.iter().position(|tick| tick.done.is_none());
-    let (mut lines, mut column) = (vec![String::new()], 0);
+    let mut lines = vec![String::new()];
+    let mut column = 0;
     for (index, tick) in ticks.iter().enumerate() {
         let (style, mark) = match tick.done {
             Some(_) => (Style::Good, "[x]"),

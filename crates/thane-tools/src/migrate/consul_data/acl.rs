@@ -249,7 +249,8 @@ impl<'a> AclTarget<'a> {
         let mut refusals = Refusals::new();
         // Each record is checked against the records that are known, so deletions are submitted before the rest is signed.
         for group in changes.chunk_by(|one, other| one.wanted.is_some() == other.wanted.is_some()) {
-            let (signer, mut records) = (SignedChange::begin(self.parsed, WHAT)?, Vec::new());
+            let signer = SignedChange::begin(self.parsed, WHAT)?;
+            let mut records = Vec::new();
             for (done, change) in group.iter().enumerate() {
                 progress(done);
                 match sign(&signer, change) {

@@ -75,7 +75,8 @@ impl Target for Encoded {
         changes: &[Change<'_, Entry>],
         progress: &dyn Fn(usize),
     ) -> Result<Refusals, Failure> {
-        let (mut refusals, what) = (Refusals::new(), format!("writing {}", self.nouns.1));
+        let mut refusals = Refusals::new();
+        let what = format!("writing {}", self.nouns.1);
         for (done, Change { name, wanted, .. }) in changes.iter().enumerate() {
             progress(done);
             let entry =
@@ -186,9 +187,11 @@ impl ConsulNodes {
 }
 
 pub(super) fn fetch_queries(consul: &mut Consul) -> Result<Source<Entry>, Failure> {
-    let (mut source, mut temporary) = (Source::new(), Vec::new());
+    let mut source = Source::new();
+    let mut temporary = Vec::new();
     for query in consul.get::<Option<Vec<Value>>>("query?consistent")?.unwrap_or_default() {
-        let (id, name) = (text(&query, "ID").to_ascii_lowercase(), text(&query, "Name"));
+        let id = text(&query, "ID").to_ascii_lowercase();
+        let name = text(&query, "Name");
         let label = if name.is_empty() { id.clone() } else { name.to_owned() };
         if !text(&query, "Session").is_empty() {
             temporary.push(label);

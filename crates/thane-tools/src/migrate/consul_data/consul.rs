@@ -89,7 +89,8 @@ impl Consul {
                 consul.http.endpoint.shown
             )));
         };
-        (consul.version, consul.datacenter) = (version.to_owned(), datacenter.to_owned());
+        consul.version = version.to_owned();
+        consul.datacenter = datacenter.to_owned();
         let default_policy = text("/DebugConfig/ACLDefaultPolicy")
             .or_else(|| text("/DebugConfig/ACLResolverSettings/ACLDefaultPolicy"));
         consul.allows_by_default = default_policy.map(|policy| policy == "allow");
@@ -253,13 +254,15 @@ impl Consul {
         response.is_filtered &= filtered == Filtered::IsAnError;
         // A proxy's own 404 has no index, and must not be mistaken for an empty list.
         if response.status == StatusCode::NOT_FOUND && response.index > 0 {
-            (response.status, response.body) = (StatusCode::OK, b"[]".to_vec());
+            response.status = StatusCode::OK;
+            response.body = b"[]".to_vec();
         }
         Ok((self.decode(path, &response)?, response.index))
     }
 
     fn decode<T: DeserializeOwned>(&self, path: &str, response: &Response) -> Result<T, Failure> {
-        let (route, url) = (path.split('?').next().unwrap_or(path), &self.http.endpoint.shown);
+        let route = path.split('?').next().unwrap_or(path);
+        let url = &self.http.endpoint.shown;
         let failure = |reason: &str| {
             format!("Nothing was copied, because reading /v1/{route} from {url} failed: {reason}")
         };

@@ -126,7 +126,9 @@ struct Row<'a, T> {
 
 impl<'a, T: Item> Row<'a, T> {
     fn new(change: Change<'a, T>, records: &Records, preference: Preference) -> Self {
-        let (id, consul, thane) = (id_of(change.name), digest_of(change.wanted), digest_of(change.present));
+        let id = id_of(change.name);
+        let consul = digest_of(change.wanted);
+        let thane = digest_of(change.present);
         let copied = records.get(&id).copied().unwrap_or_default().copied(thane);
         Self { change, id, consul, copied, decision: decide(consul, thane, copied, preference) }
     }
@@ -137,7 +139,8 @@ impl<'a, T: Item> Row<'a, T> {
 
     /// The result, provided that the write succeeds.
     fn outcome(&self) -> Outcome {
-        let (is_in_consul, is_in_thane) = (self.change.wanted.is_some(), self.change.present.is_some());
+        let is_in_consul = self.change.wanted.is_some();
+        let is_in_thane = self.change.present.is_some();
         match self.decision {
             Decision::Foreign => Outcome::OnlyInThane,
             Decision::Same => Outcome::Unchanged,
@@ -215,7 +218,8 @@ impl<'a> Copier<'a> {
         source: &Source<T::Item>,
     ) -> Result<BTreeSet<String>, Failure> {
         self.progress.note(&format!("Comparing {}", target.nouns().1));
-        let (present, earlier) = (target.read(&mut self.client)?, self.ledger.records(target.kind()));
+        let present = target.read(&mut self.client)?;
+        let earlier = self.ledger.records(target.kind());
         let only_in_thane = present
             .keys()
             .filter(|name| !source.items.contains_key(*name) && !source.unusable.contains_key(*name));
@@ -250,7 +254,8 @@ impl<'a> Copier<'a> {
             }
         }
 
-        let (mut items, mut missed) = (Vec::new(), BTreeSet::new());
+        let mut items = Vec::new();
+        let mut missed = BTreeSet::new();
         for row in &rows {
             let outcome = refusals.remove(row.change.name).map_or_else(|| row.outcome(), Outcome::Failed);
             if outcome.problem().is_some() {
@@ -278,14 +283,16 @@ impl<'a> Copier<'a> {
         if changes.is_empty() {
             return Ok(Refusals::new());
         }
-        let (progress, (_, noun)) = (self.progress, target.nouns());
+        let progress = self.progress;
+        let (_, noun) = target.nouns();
         let show = |done: usize| progress.note(&format!("Copying {noun}: {done} of {}", changes.len()));
         let mut refusals = target.write(&mut self.client, changes, &show)?;
 
         progress.note(&format!("Verifying {noun}"));
         let found = target.read(&mut self.client)?;
         for Change { name, .. } in changes {
-            let (record, thane) = (records.entry(id_of(name)).or_default(), digest_of(found.get(*name)));
+            let record = records.entry(id_of(name)).or_default();
+            let thane = digest_of(found.get(*name));
             if thane == record.after {
                 refusals.remove(*name);
             } else {

@@ -73,7 +73,8 @@ impl Http {
 
     /// Sends a `GET` request for a path below `/v1/`, and repeats it for a while if Consul is limiting the rate.
     pub(super) fn get(&mut self, path: &str) -> Result<Response, Failure> {
-        let (start, mut backoff) = (Instant::now(), Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
+        let start = Instant::now();
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let response = self.get_once(path)?;
             let pause = response.retry_after.unwrap_or_default().max(backoff.advance());
@@ -85,7 +86,8 @@ impl Http {
     }
 
     fn get_once(&mut self, path: &str) -> Result<Response, Failure> {
-        let (endpoint, connection) = (&self.endpoint, &mut self.connection);
+        let endpoint = &self.endpoint;
+        let connection = &mut self.connection;
         let response = self.runtime.block_on(async {
             // The server may have closed the connection while it was idle.
             if let Some(sender) = connection

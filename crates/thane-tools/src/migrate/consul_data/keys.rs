@@ -93,7 +93,9 @@ impl KeyTarget {
             .map(|session| session.id)
             .collect();
 
-        let (mut source, mut released, mut ephemeral) = (Source::new(), Vec::new(), Vec::new());
+        let mut source = Source::new();
+        let mut released = Vec::new();
+        let mut ephemeral = Vec::new();
         for Pair { key, flags, value, session } in pairs {
             if deleting.contains(&session) {
                 ephemeral.push(key);
@@ -240,7 +242,9 @@ impl Target for KeyTarget {
     ) -> Result<Refusals, Failure> {
         let (keys_max, bytes_max) =
             if self.0 == KeySpace::Store { STORE_BATCH } else { consistent::BATCH_MAX };
-        let (mut refusals, mut batch, mut bytes) = (Refusals::new(), Vec::new(), 0);
+        let mut refusals = Refusals::new();
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for (done, change) in changes.iter().enumerate() {
             if change.present.is_some_and(|key| key.is_locked) {
                 refusals.insert(change.name.to_owned(), "a session in Thane holds it as a lock".to_owned());
@@ -249,7 +253,8 @@ impl Target for KeyTarget {
             let size = change.name.len() + change.wanted.map_or(0, |key| key.value.len());
             if !batch.is_empty() && (batch.len() == keys_max || bytes + size > bytes_max) {
                 self.write_batch(client, &batch, &mut refusals)?;
-                (batch, bytes) = (Vec::new(), 0);
+                batch = Vec::new();
+                bytes = 0;
                 progress(done);
             }
             batch.push(change);

@@ -107,7 +107,8 @@ impl Ledger {
         }
         let earlier = self.stored.get(SOURCE).and_then(|value| value[1..].split_first_chunk());
         let Some((index, datacenter)) = earlier else { return Ok(()) };
-        let (index, datacenter) = (u64::from_be_bytes(*index), String::from_utf8_lossy(datacenter));
+        let index = u64::from_be_bytes(*index);
+        let datacenter = String::from_utf8_lossy(datacenter);
         if datacenter != source.datacenter {
             refuse(format!(
                 "the previous run copied the datacenter {datacenter:?}, and this is {:?}",

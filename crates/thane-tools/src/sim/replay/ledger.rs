@@ -49,7 +49,8 @@ impl Ledger {
     }
 
     fn change(&mut self, at: Time, Change { member, cause }: Change) {
-        let (state, incarnation) = (member.state, member.incarnation);
+        let state = member.state;
+        let incarnation = member.incarnation;
         let piece = Evidence { at, state, incarnation, cause, health: 0, rtt: None };
         let known = self.members.entry(member.name.clone()).or_insert_with(|| Known {
             member: member.clone(),
@@ -68,7 +69,9 @@ impl Ledger {
     /// is unknown.
     fn believed(&self, at: Time, heard: &Happening) -> Option<Change> {
         let Happening::Heard { via, member, addr, state, incarnation, by } = heard else { return None };
-        let (via, incarnation, state) = (*via, *incarnation, *state);
+        let via = *via;
+        let incarnation = *incarnation;
+        let state = *state;
         let by = by.clone().unwrap_or_else(|| "somebody".into());
         let (status, cause) = match state {
             State::Alive => (Status::Alive, Cause::Announced { incarnation, via }),

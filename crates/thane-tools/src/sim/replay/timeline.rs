@@ -127,7 +127,8 @@ impl<'a> Timeline<'a> {
         parts: Vec<Part<'_>>,
         view: &dyn View,
     ) -> Vec<Line> {
-        let (mut lines, filter) = (Vec::new(), self.filter);
+        let mut lines = Vec::new();
+        let filter = self.filter;
         let mut names = std::mem::take(&mut self.names);
         let mut line = |kind: Cow<'static, str>, member: Option<&str>, text, is_ordinary| {
             if let Some(name) = member.filter(|name| !names.contains(*name)) {
@@ -260,7 +261,8 @@ fn input(input: &Input) -> Option<Description<'_>> {
         }
         Input::SeedsChanged { count } => ordinary("seeds", format!("there are {count} seeds to join")),
         Input::Restore(restored) => {
-            let (alive, failed) = (restored.alive.len(), restored.failed.len());
+            let alive = restored.alive.len();
+            let failed = restored.failed.len();
             notable(
                 "snapshot",
                 format!("restored {alive} live and {failed} failed members from the previous run"),

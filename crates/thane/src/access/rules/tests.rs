@@ -52,7 +52,8 @@ fn merged<'a>(policies: impl Iterator<Item = &'a Vec<Rule>>) -> Rules {
 proptest! {
     #[test]
     fn evaluation_agrees_with_the_reference(policies in policies(), kind in kinds(), prefix in "[abc]{0,3}") {
-        let (rules, names) = (merged(policies.iter()), all_names());
+        let rules = merged(policies.iter());
+        let names = all_names();
         for level in [Level::Read, Level::Write] {
             let is_allowed = |name: &String| reference(&policies, kind, name, level);
             for name in &names {
@@ -66,7 +67,8 @@ proptest! {
 
     #[test]
     fn the_digest_depends_on_the_rules_and_not_on_their_order(one in policies(), other in policies()) {
-        let (rules, different) = (merged(one.iter()), merged(other.iter()));
+        let rules = merged(one.iter());
+        let different = merged(other.iter());
         prop_assert_eq!(rules.digest(), merged(one.iter().rev()).digest());
         prop_assert_eq!(rules.digest() == different.digest(), rules == different);
         prop_assert_eq!(Rules::decode(&rules.encode()).unwrap(), rules);

@@ -171,7 +171,8 @@ fn the_first_format_of_bodies_is_unchanged() {
 #[test]
 fn keys_are_parsed_from_their_text_and_never_confused() {
     let key = OperatorKey::generate().unwrap();
-    let (secret, public) = (key.to_secret_text(), key.public_key().to_string());
+    let secret = key.to_secret_text();
+    let public = key.public_key().to_string();
     assert_eq!(secret.parse::<OperatorKey>().unwrap().public_key(), key.public_key());
     assert_eq!(public.parse::<OperatorPublicKey>().unwrap(), key.public_key());
     assert!(public.parse::<OperatorKey>().is_err());

@@ -124,7 +124,8 @@ fn claimed() -> (World, Contender) {
 
 #[test]
 fn a_busy_lock_is_handed_over_without_a_write_by_the_waiter() {
-    let ((mut world, mut waiter), release) = (claimed(), Command::End(id(1)));
+    let (mut world, mut waiter) = claimed();
+    let release = Command::End(id(1));
     assert_eq!(handover::after(&release, &world.store, handover::CLAIM_TTL_MS), None);
     let handover = handover::after(&release, &world.store, world.time).unwrap();
     assert!(matches!(world.apply(&handover), Outcome::Refused(_)), "the lock is still held");
@@ -141,7 +142,9 @@ fn waiters_renew_their_claims_in_a_long_queue_and_keep_their_places() {
     let mut world = World::new();
     world.arrive(200);
     let mut queue: Vec<_> = (1..=150).rev().map(|number| (world.arrive(number), None)).collect();
-    let (mut holder, mut unclaimed, before) = (id(200), 0, world.store.revision());
+    let mut holder = id(200);
+    let mut unclaimed = 0;
+    let before = world.store.revision();
     while !queue.is_empty() {
         world.time += 20;
         world.timestamp = world.time;
@@ -192,7 +195,8 @@ fn a_late_renewal_does_not_put_the_holder_back_in_the_queue() {
 
 #[test]
 fn a_late_handover_does_not_reach_a_waiter_that_has_timed_out() {
-    let ((mut world, mut waiter), release) = (claimed(), Command::End(id(1)));
+    let (mut world, mut waiter) = claimed();
+    let release = Command::End(id(1));
     let handover = handover::after(&release, &world.store, world.time).unwrap();
     assert_eq!(world.finish(&mut waiter).0, Action::TimedOut);
     world.apply(&release);
@@ -204,7 +208,8 @@ fn a_late_handover_does_not_reach_a_waiter_that_has_timed_out() {
 fn clients_cannot_write_a_claim_themselves() {
     let mut world = World::new();
     world.arrive(1);
-    let (key, claim) = (Arc::clone(world.arrive(2).entry()), handover::claim(b"x").unwrap());
+    let key = Arc::clone(world.arrive(2).entry());
+    let claim = handover::claim(b"x").unwrap();
     assert_eq!(claim, "\0claim\x01x");
     let join = |value| Step::Acquire { key: Arc::clone(&key), value, flags: 0, session: id(2) };
     let put = Step::Put { key: Arc::clone(&key), value: claim.clone(), flags: 0, expects: None };
@@ -301,7 +306,8 @@ fn a_request_without_a_wait_writes_nothing_and_does_not_trust_a_stale_replica() 
     let mut world = World::new();
     world.arrive(1);
     world.open(2, OnEnd::Delete);
-    let (mut contender, before) = (world.request(2, Some(Duration::ZERO)), world.store.revision());
+    let mut contender = world.request(2, Some(Duration::ZERO));
+    let before = world.store.revision();
     assert_eq!(contender.next(&world.store, world.time, world.now), Action::CatchUp);
     assert_eq!((world.run(&mut contender), world.store.revision()), (Action::TimedOut, before));
 }
@@ -327,7 +333,8 @@ fn a_waiter_without_space_for_an_entry_still_gets_the_lock() {
     world.arrive(1);
     let filler = Bytes::from(vec![0; VALUE_BYTES_MAX]);
     while let Some(room) = (world.store.bytes_max() - world.store.bytes()).checked_sub(PAIR_COST + 4) {
-        let (key, value) = (format!("{:04}", world.store.len()), filler.slice(..room.min(VALUE_BYTES_MAX)));
+        let key = format!("{:04}", world.store.len());
+        let value = filler.slice(..room.min(VALUE_BYTES_MAX));
         world.apply(&Command::Transact(vec![Step::Put { key: key.into(), value, flags: 0, expects: None }]));
     }
     let mut waiter = world.arrive(2);

@@ -220,7 +220,8 @@ fn polls_pause_only_while_nothing_waits_for_changes() {
 
 #[test]
 fn the_follower_returns_to_the_local_voter_as_soon_as_that_voter_keeps_up() {
-    let (mut script, local) = (Script::loaded(3), Replica::default());
+    let mut script = Script::loaded(3);
+    let local = Replica::default();
     let commands = |revision| assured(&Answer::Commands(history(revision)), revision);
     script.follower.set_local(&local);
     assert_eq!(script.respond(Lane::Poll, Answer::Led(None).encode()), ["Poll b"]);
@@ -251,7 +252,8 @@ fn an_empty_replica_shares_the_keys_of_the_local_voter_instead_of_loading_a_snap
 
 #[test]
 fn a_local_voter_that_cannot_reach_the_leader_is_tried_less_and_less_often() {
-    let (mut script, mut attempts) = (Script::loaded(3), Vec::new());
+    let mut script = Script::loaded(3);
+    let mut attempts = Vec::new();
     for second in 0..1500 {
         script.after(Duration::from_secs(1));
         if script.follower.follows_local_voter() {

@@ -86,7 +86,8 @@ async fn a_cancelled_read_loses_nothing() {
 #[test]
 fn a_dropped_subscription_is_forgotten() {
     let hub = Arc::new(Hub::default());
-    let (first, second) = (hub.subscribe(), hub.subscribe());
+    let first = hub.subscribe();
+    let second = hub.subscribe();
     drop(first);
     assert_eq!(lock(&hub.inner).queues.len(), 1);
     assert!(Arc::ptr_eq(&lock(&hub.inner).queues[0], &second.queue));
@@ -96,7 +97,8 @@ fn a_dropped_subscription_is_forgotten() {
 #[test]
 fn missed_events_are_counted_and_logged_once_a_minute() {
     let hub = Arc::new(Hub::default());
-    let (_hangs, _hangs_too) = (hub.subscribe(), hub.subscribe());
+    let _hangs = hub.subscribe();
+    let _hangs_too = hub.subscribe();
     for n in 0..EVENT_QUEUE_MAX as u64 + 5 {
         hub.publish(user(n));
     }

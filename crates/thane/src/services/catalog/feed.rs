@@ -36,7 +36,8 @@ impl Feed {
 
     /// Returns the pending updates, and the number to pass to [`Feed::applied`] once they are in the index.
     pub(super) fn take(&self) -> (Vec<Update>, u64) {
-        let (loads, mut updates) = (self.view.loads(), Vec::new());
+        let loads = self.view.loads();
+        let mut updates = Vec::new();
         let waker = Waker::from(Arc::clone(&self.signal));
         if let Some(watch) = &mut *lock(&self.watch) {
             while let Poll::Ready(Some(update)) = watch.poll(&mut Context::from_waker(&waker)) {

@@ -134,7 +134,8 @@ impl Index {
 
     /// Builds a standalone catalog from these nodes and their services, for use without a cluster.
     pub fn of(nodes: impl IntoIterator<Item = (String, NodeRecord, Vec<Service>)>) -> Self {
-        let (mut index, mut touched) = (Self::new(1), Touched::default());
+        let mut index = Self::new(1);
+        let mut touched = Touched::default();
         for (name, NodeRecord { address, meta, checks }, services) in nodes {
             let name: Arc<str> = name.into();
             let key = (Arc::clone(&name), name);
@@ -390,7 +391,8 @@ impl Index {
                 match self.nodes.get(&key) {
                     Some(node) if node.is_member() => {
                         let all = node.checks[..1].iter().cloned().chain(checks).collect();
-                        let (address, meta) = (node.address.clone(), node.meta.clone());
+                        let address = node.address.clone();
+                        let meta = node.meta.clone();
                         self.set_node(key, address, meta, all, touched);
                     }
                     _ => self.set_node(key, address, meta, checks, touched),
@@ -611,7 +613,8 @@ mod tests {
         let check = Check { id: "c".to_owned(), health, output: output.to_owned(), ..Check::default() };
         let service =
             Service { id: id.to_owned(), name: name.to_owned(), checks: vec![check], ..Service::default() };
-        let (id, record) = (RecordId::service(id).encode(), Record::Service(service).encode());
+        let id = RecordId::service(id).encode();
+        let record = Record::Service(service).encode();
         Change::Written { owner: "a".into(), id, record }
     }
 
@@ -623,7 +626,9 @@ mod tests {
     #[test]
     fn a_change_concerns_only_its_subjects() {
         let index = &mut Index::new(3);
-        let (web, db, node) = (Subject::service("Web"), Subject::service("db"), Subject::Node("a".into()));
+        let web = Subject::service("Web");
+        let db = Subject::service("db");
+        let node = Subject::Node("a".into());
         touched(index, member("a", Status::Alive));
         assert_eq!(
             touched(index, service("1", "Web", Health::Passing, "at 5")),
@@ -683,7 +688,8 @@ mod tests {
         let node = NodeRecord { address: "10.9.9.9".to_owned(), ..NodeRecord::default() };
         let mail = Service { id: "e1".to_owned(), name: "mail".to_owned(), ..Service::default() };
         let written = |service: &str, record: Record| {
-            let (id, record) = (id(service), record.encode());
+            let id = id(service);
+            let record = record.encode();
             Change::Written { owner: "a".into(), id, record }
         };
         index.apply(vec![written("", Record::Node(node)), written("e1", Record::Service(mail))], 1);

@@ -40,7 +40,8 @@ pub(super) struct Peers {
 
 impl Peers {
     pub(super) fn new(own: &str, members: impl Iterator<Item = (Member, Capabilities)>) -> Self {
-        let (mut earlier, mut order) = (BTreeMap::new(), Vec::new());
+        let mut earlier = BTreeMap::new();
+        let mut order = Vec::new();
         for (member, capabilities) in members {
             let has = |layer| capabilities.has(Capabilities::layer(layer));
             if has(services::NUMBER) && !has(SYSTEM_NUMBER) {

@@ -37,7 +37,8 @@ impl<'a> Plan<'a> {
     /// Unchanged items are written too, so that a registration outlives a deregistration that this member has not seen yet.
     pub(super) fn register(&mut self, registration: Registration) -> Result<(), ExternalError> {
         let Registration { node, keeps_node, service, checks } = registration.completed()?;
-        let (name, records) = (node.name.clone(), self.records);
+        let name = node.name.clone();
+        let records = self.records;
         let service_ids = checks.iter().map(|check| &check.service_id).filter(|id| !id.is_empty());
         for id in service_ids {
             if service.as_ref().is_none_or(|service| service.id != *id)
@@ -104,7 +105,8 @@ impl<'a> Plan<'a> {
 
     /// Deletes a part of an external node, and hides that part wherever a failed member announces it.
     pub(super) fn deregister(&mut self, name: &str, part: &Part) {
-        let (index, records) = (self.index, self.records);
+        let index = self.index;
+        let records = self.records;
         let (name, part) = &index.as_registered(name, part);
         self.delete(name, part);
         if matches!(part, Part::Service(id) | Part::Check(id) if id.is_empty()) {
@@ -129,7 +131,8 @@ impl<'a> Plan<'a> {
 
     /// Takes over an external node from the failed members that announce it, so that a registration does not duplicate it.
     pub(super) fn adopt(&mut self, name: &str) {
-        let (index, records) = (self.index, self.records);
+        let index = self.index;
+        let records = self.records;
         for node in index.nodes_named(name).filter(|node| !node.is_member() && index.has_failed(&node.owner))
         {
             let items = items_of(index, node, Stamped::ADOPTED);
@@ -142,7 +145,8 @@ impl<'a> Plan<'a> {
     /// Deletes adopted services whose member has returned, unless they were registered again in the meantime. That
     /// member has the current versions.
     pub(super) fn hand_back(&mut self) {
-        let (index, records) = (self.index, self.records);
+        let index = self.index;
+        let records = self.records;
         let announced = index.nodes().filter(|node| !node.is_member() && !node.is_external());
         for node in announced.filter(|node| !index.has_failed(&node.owner)) {
             for service in records.services(&node.name) {

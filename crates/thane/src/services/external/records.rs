@@ -173,7 +173,8 @@ impl Records {
             self.named.remove(&entry);
         }
         self.named.extend(stamped.iter().flat_map(named_entries));
-        let (before, after) = (before.map(|before| before.item), stamped.map(|after| after.item));
+        let before = before.map(|before| before.item);
+        let after = stamped.map(|after| after.item);
         match &before {
             Some(Item::Node(node)) => _ = self.ids.remove(&id_entry(node)),
             Some(Item::Check { node, check }) => _ = self.checks.remove(&check_entry(node, check)),

@@ -79,7 +79,8 @@ impl Replica {
     }
 
     fn set_record(&mut self, owner: &str, id: &RecordId, record: Option<Bytes>) {
-        let (owner, id) = (Arc::<str>::from(owner), id.encode());
+        let owner = Arc::<str>::from(owner);
+        let id = id.encode();
         let key = (Arc::clone(&owner), Arc::clone(&id));
         let change = if let Some(record) = record {
             self.records.insert(key, record.clone());
@@ -409,7 +410,9 @@ fn an_import_does_not_undo_a_deregistration_from_while_its_member_was_down() {
 fn earlier_releases_get_exactly_one_copy_of_each_service() {
     use Status::{Alive, Failed};
     let mut replica = Replica::new();
-    let (a, b, start) = (&mut Holder::default(), &mut Holder::default(), Time::ZERO);
+    let a = &mut Holder::default();
+    let b = &mut Holder::default();
+    let start = Time::ZERO;
     replica.register(registration("db", service("sql", 1), &[]));
     assert!(
         replica.review(a, "a", &[("a", Alive), ("b", Alive)], start).is_empty(),

@@ -25,9 +25,12 @@ impl ExternalServices {
     /// # Errors
     /// If the system store is full, or the disk fails.
     pub async fn import(&self) -> Result<(), WriteError> {
-        let (catalog, system, own) = (self.services.catalog(), self.node().system(), self.node().name());
+        let catalog = self.services.catalog();
+        let system = self.node().system();
+        let own = self.node().name();
         catalog.refresh();
-        let (mut edits, mut replacements) = (Vec::new(), Vec::new());
+        let mut edits = Vec::new();
+        let mut replacements = Vec::new();
         {
             let index = catalog.read();
             for node in index.nodes().filter(|node| *node.owner == *own && !node.is_member()) {
@@ -60,7 +63,9 @@ impl ExternalServices {
     /// If this is not running, members on earlier releases may not see external services, and this member's services
     /// stay deregistered if it fails a second time.
     pub async fn run_upkeep(self) {
-        let (catalog, mut holder, mut last_error) = (self.services.catalog(), Holder::default(), None);
+        let catalog = self.services.catalog();
+        let mut holder = Holder::default();
+        let mut last_error = None;
         let work = async {
             loop {
                 if catalog.read().external().is_empty() {
@@ -85,7 +90,8 @@ impl ExternalServices {
     }
 
     async fn pass(&self, holder: &mut Holder) -> Result<(), WriteError> {
-        let (node, own) = (self.node(), self.node().name());
+        let node = self.node();
+        let own = self.node().name();
         let peers = node.read(|core| Peers::new(&core.config().name, core.member_capabilities())).await;
         let peers = peers.ok_or(CommandError::Stopped)?;
 

@@ -190,7 +190,8 @@ impl PreparedQueries {
         match (near, origin) {
             ("", _) | ("_agent" | "_ip", Origin::OtherCell) => None,
             ("_ip", Origin::Client(ip)) => {
-                let (services, address) = (self.node.services(), ip.to_canonical().to_string());
+                let services = self.node.services();
+                let address = ip.to_canonical().to_string();
                 let index = services.catalog().read();
                 let node = index.nodes().find(|node| node.address == address);
                 node.map(|node| node.name.to_string()).or_else(|| ip.to_canonical().is_loopback().then(own))
@@ -208,12 +209,15 @@ impl PreparedQueries {
     ) -> Result<Outcome, Error> {
         let started = Instant::now();
         let mut cells = self.failover_order(&query.failover, timeout).await?;
-        let (mut search, mut lookups) = (Search::new(cells.len(), timeout), JoinSet::new());
+        let mut search = Search::new(cells.len(), timeout);
+        let mut lookups = JoinSet::new();
         let mut responses: BTreeMap<usize, Result<Vec<Match>, Error>> = BTreeMap::new();
         loop {
             match search.next(started.elapsed()) {
                 Step::Query(position) => {
-                    let (queries, cell, query) = (self.clone(), cells[position].clone(), query.clone());
+                    let queries = self.clone();
+                    let cell = cells[position].clone();
+                    let query = query.clone();
                     let lookup = async move { (position, queries.select_in(&cell, &query, timeout).await) };
                     lookups.spawn_on(lookup, &self.node.inner.runtime);
                 }

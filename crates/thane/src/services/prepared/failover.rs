@@ -91,7 +91,8 @@ mod tests {
 
     /// Runs a search in virtual time. Returns its result, its duration and the number of cells that it has queried.
     fn simulate(cells: &[Behavior]) -> (Step, Duration, usize) {
-        let (mut search, mut now) = (Search::new(cells.len(), DEADLINE), Duration::ZERO);
+        let mut search = Search::new(cells.len(), DEADLINE);
+        let mut now = Duration::ZERO;
         let mut in_flight = std::collections::BTreeSet::new();
         loop {
             match search.next(now) {

@@ -87,7 +87,10 @@ impl Encoded {
             return None;
         };
         let external = external.map(|bytes| wire::decode(&Bytes::from(bytes))).transpose().ok()?;
-        let (name, owner, digest, health_digest) = (name.into(), owner.into(), 0, 0);
+        let name = name.into();
+        let owner = owner.into();
+        let digest = 0;
+        let health_digest = 0;
         let node = Arc::new(catalog::Node {
             name,
             owner,

@@ -49,7 +49,8 @@ impl Expander {
 
 impl Variables<'_> {
     fn interpolate(&self, text: &str) -> Result<String, Error> {
-        let (mut expanded, mut rest) = (String::new(), text);
+        let mut expanded = String::new();
+        let mut rest = text;
         while let Some((literal, after)) = rest.split_once('$') {
             expanded.push_str(literal);
             if let Some(inside) = after.strip_prefix('{') {

@@ -114,7 +114,8 @@ fn invalid_definitions_are_rejected() {
 
 #[test]
 fn the_nearest_cells_come_before_named_ones_and_unmeasured_cells_are_kept() {
-    let (known, measured) = (strings("ap eu sa us"), strings("us gone eu"));
+    let known = strings("ap eu sa us");
+    let measured = strings("us gone eu");
     for (nearest, named, expected) in [
         (0, "sa nowhere EU sa", "sa eu"),
         (1, "eu us", "us eu"),

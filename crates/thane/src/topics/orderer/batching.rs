@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn a_batch_waits_only_until_the_previous_callers_are_back() {
-        let (mut batching, now) = (Batching::default(), Instant::now());
+        let mut batching = Batching::default();
+        let now = Instant::now();
         batching.responded(1, 0, now);
         assert_eq!(batching.deadline(1), None);
         batching.responded(3, 2, now);
@@ -86,7 +87,8 @@ mod tests {
 
     #[test]
     fn callers_that_never_return_delay_few_batches() {
-        let (mut batching, now) = (Batching::default(), Instant::now());
+        let mut batching = Batching::default();
+        let now = Instant::now();
         let waits = (0..10_000).filter(|_| {
             batching.responded(3, 3, now);
             let waits = batching.deadline(3).is_some();

@@ -27,16 +27,19 @@ pub(super) type Routed = (Sender, Arc<Card>, Proposal<Waiting>);
 pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::Receiver<Routed>) {
     let size = |proposal: &Proposal<Waiting>| proposal.item.payloads.iter().map(Bytes::len).sum::<usize>();
     let is_command = |proposal: &Proposal<Waiting>| proposal.item.topic == KEYS_TOPIC;
-    let (mut client, mut next, mut batching) = (None, None, Batching::default());
+    let mut client = None;
+    let mut next = None;
+    let mut batching = Batching::default();
     loop {
         if next.is_none() {
             next = waiting.recv().await;
         }
         let Some((sender, card, first)) = next.take() else { return };
-        let (mut bytes, mut messages) = (size(&first), first.item.payloads.len());
+        let mut bytes = size(&first);
+        let mut messages = first.item.payloads.len();
         let send_by = |proposal: &Proposal<Waiting>| proposal.since + proposal.caller.slack;
-        let (mut due, mut batch) =
-            (send_by(&first), Vec::with_capacity(BATCH_MESSAGES_MAX.min(1 + waiting.len())));
+        let mut due = send_by(&first);
+        let mut batch = Vec::with_capacity(BATCH_MESSAGES_MAX.min(1 + waiting.len()));
         batch.push(first);
         while let Some((sender, card, proposal)) = batching.next(&mut waiting, batch.len(), Some(due)).await {
             due = due.min(send_by(&proposal));

@@ -127,7 +127,8 @@ impl LeaderRoute {
                 if silence.avoided_until <= now {
                     silence.avoided_until = now + silence.next.advance();
                 }
-                (self.unreachable, self.leader) = (Some(voter), referrer);
+                self.unreachable = Some(voter);
+                self.leader = referrer;
                 return Err(Failed::Silent {
                     problem: error.to_string(),
                     may_have_arrived: !error.is_certain(),
@@ -171,7 +172,8 @@ impl LeaderRoute {
             Some(Answer::Led(Some(leader)))
                 if self.avoids(leader, now) && self.unreachable.as_ref() != Some(leader) =>
             {
-                (self.unreachable, self.leader) = (Some(leader.clone()), Some(voter));
+                self.unreachable = Some(leader.clone());
+                self.leader = Some(voter);
             }
             Some(Answer::Led(Some(leader))) => {
                 self.referrer = (!self.avoids(leader, now)).then_some(voter);
@@ -189,7 +191,8 @@ mod tests {
 
     #[test]
     fn a_voter_that_hangs_is_only_tried_again_after_a_hint_or_a_while() {
-        let (voters, now) = (["a", "b", "c"].map(str::to_owned), Instant::now());
+        let voters = ["a", "b", "c"].map(str::to_owned);
+        let now = Instant::now();
         let mut route = LeaderRoute::default();
         route.receive(now, &voters, "b".into(), Err(CallError::NoAnswer("b".into())));
         assert_eq!([(); 4].map(|()| route.choose(&voters, now)), ["c", "a", "c", "a"]);
@@ -202,11 +205,14 @@ mod tests {
 
     #[test]
     fn a_leader_behind_a_firewall_is_tried_less_and_less_often_until_it_responds() {
-        let (voters, start) = (["a", "b", "c"].map(str::to_owned), Instant::now());
-        let (mut route, mut failures) = (LeaderRoute::default(), Vec::new());
+        let voters = ["a", "b", "c"].map(str::to_owned);
+        let start = Instant::now();
+        let mut route = LeaderRoute::default();
+        let mut failures = Vec::new();
         for second in 0..3000 {
             let now = start + Duration::from_secs(second);
-            let (voter, is_open) = (route.choose(&voters, now), (2000..2500).contains(&second));
+            let voter = route.choose(&voters, now);
+            let is_open = (2000..2500).contains(&second);
             let response = match (voter.as_str(), route.unreachable.as_deref()) {
                 ("a", _) if !is_open => {
                     failures.push(second);
@@ -224,7 +230,8 @@ mod tests {
 
     #[test]
     fn a_former_voter_that_rejects_a_request_is_not_asked_again() {
-        let (voters, now) = (["a".to_owned()], Instant::now());
+        let voters = ["a".to_owned()];
+        let now = Instant::now();
         let mut route = LeaderRoute::default();
         route.receive(now, &voters, "stranger".into(), Ok(Answer::Refused("stopped".into()).encode()));
         assert_eq!(route.choose(&voters, now), "a");
@@ -232,7 +239,8 @@ mod tests {
 
     #[test]
     fn a_lost_quorum_is_reported_only_after_every_voter_was_tried() {
-        let (voters, now) = (["a", "b", "c"].map(str::to_owned), Instant::now());
+        let voters = ["a", "b", "c"].map(str::to_owned);
+        let now = Instant::now();
         let mut route = LeaderRoute::default();
         let mut receive = |response| route.receive(now, &voters, "a".into(), response);
         let no_quorum = || Ok(Answer::NoQuorum { reached: 1, voters: 3 }.encode());

@@ -147,7 +147,8 @@ impl<T> Proposer<T> {
         assert!(self.batch.is_empty(), "a batch is still in progress");
         self.set_sender(sender);
         self.attempts = Attempts { since: batch.iter().map(|it| it.since).min(), ..Attempts::default() };
-        (self.voters, self.batch) = (voters, batch);
+        self.voters = voters;
+        self.batch = batch;
     }
 
     /// Replaces the voters for the remaining attempts.
@@ -162,7 +163,8 @@ impl<T> Proposer<T> {
 
     fn set_sender(&mut self, sender: Sender) {
         self.is_registered &= sender == self.sender;
-        (self.sender, self.needs_number) = (sender, true);
+        self.sender = sender;
+        self.needs_number = true;
     }
 
     /// Returns the next action, or `None` once every proposal has an outcome.
@@ -189,7 +191,9 @@ impl<T> Proposer<T> {
             Item { payloads, ..run[0].item }
         };
         let items: Vec<Item> = runs(proposals).map(merge).collect();
-        let (sender, number, is_again) = (self.sender.clone(), self.number, self.attempts.is_in_doubt);
+        let sender = self.sender.clone();
+        let number = self.number;
+        let is_again = self.attempts.is_in_doubt;
         let question = if items.iter().any(|item| item.topic == KEYS_TOPIC) {
             Question::Decide { sender, number, is_again, items }
         } else {
@@ -205,7 +209,8 @@ impl<T> Proposer<T> {
         self.attempts.is_in_doubt &= !self.forgets_doubt;
         match result {
             Ok(Answer::Published { .. }) if !self.is_registered => {
-                (self.is_registered, self.needs_number) = (true, true);
+                self.is_registered = true;
+                self.needs_number = true;
             }
             Ok(Answer::Published { firsts, .. }) if firsts.len() == runs(&self.batch).count() => {
                 self.outage = None;

@@ -48,7 +48,8 @@ impl<'a> Asker<'a> {
         let is_change = matches!(question, Question::Change(_));
         // A change may run for longer than the timeout before its leader is replaced.
         let mut first_redirect = None;
-        let (mut is_in_doubt, mut failures) = (false, 0);
+        let mut is_in_doubt = false;
+        let mut failures = 0;
         let error = loop {
             match self.ask(question, timeout).await {
                 Ok(Answer::Led(_) | Answer::Busy)

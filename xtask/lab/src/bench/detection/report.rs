@@ -41,7 +41,8 @@ impl<'a> Report<'a> {
             },
         ];
         for cluster in [thane, mixed] {
-            let (ours, serfs) = (cluster.alarms.len(), serf.alarms.len());
+            let ours = cluster.alarms.len();
+            let serfs = serf.alarms.len();
             bars.push(Bar {
                 what: format!(
                     "{} has no more false alarms in the storm than Serf: {ours} compared with {serfs}",

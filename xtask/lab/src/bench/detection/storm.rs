@@ -57,8 +57,10 @@ pub(super) fn rage(clusters: &mut [Cluster], storm: Duration, rng: &mut SimRng) 
     }
     let agents = clusters[0].herd.len();
     let mut signals = Signals::start()?;
-    let (started, mut next) = (Instant::now(), Instant::now());
-    let (mut active, mut all): (Vec<Spell>, Vec<Spell>) = (Vec::new(), Vec::new());
+    let started = Instant::now();
+    let mut next = Instant::now();
+    let mut active: Vec<Spell> = Vec::new();
+    let mut all: Vec<Spell> = Vec::new();
     let mut stopped: BTreeSet<usize> = BTreeSet::new();
     let mut tick = 0;
     loop {
@@ -66,7 +68,8 @@ pub(super) fn rage(clusters: &mut [Cluster], storm: Duration, rng: &mut SimRng) 
         active.retain(|spell| spell.until > now);
         if now.duration_since(started) < storm && now >= next {
             next += SPELL_EVERY;
-            let (victim, starved) = (rng.below(agents), rng.below(2) == 0);
+            let victim = rng.below(agents);
+            let starved = rng.below(2) == 0;
             let until = now + rng.span(SPELLS.0, SPELLS.1);
             if !active.iter().any(|spell| spell.victim == victim) {
                 let spell = Spell { victim, starved, from: now, until };
@@ -104,7 +107,8 @@ fn alarms(news: &[News], agents: usize, spells: &[Spell]) -> Vec<Alarm> {
         let mut told: Vec<&News> = news.iter().filter(|event| event.what == what).collect();
         told.sort_unstable_by_key(|it| it.at);
         for same in told.chunk_by(|one, next| next.at.duration_since(one.at) < ONE_ALARM) {
-            let (first, at) = (same[0].agent, same[0].at);
+            let first = same[0].agent;
+            let at = same[0].at;
             let under = |agent, margin| {
                 let under =
                     |spell: &&Spell| spell.victim == agent && spell.from <= at && at <= spell.until + margin;

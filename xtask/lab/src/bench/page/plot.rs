@@ -29,7 +29,8 @@ pub(super) fn overview(figures: &Figures) -> String {
     }
     // Extend the axis to whole powers of two.
     let powers = || rows.iter().flat_map(|(_, good)| good.iter().flatten()).map(|it| it.log2());
-    let (least, most) = (powers().fold(-1.0, f64::min).floor(), powers().fold(1.0, f64::max).ceil());
+    let least = powers().fold(-1.0, f64::min).floor();
+    let most = powers().fold(1.0, f64::max).ceil();
     let x = |power: f64| LEFT + (power - least) / (most - least) * (RIGHT - LEFT);
     let height = (rows.len() as f64 + 1.5) * ROW;
     let mut out = open(height);
@@ -83,7 +84,8 @@ pub(super) fn strip(figure: &Figure) -> String {
     let mut out = open((figure.samples.len() as f64 + 0.6) * ROW);
     text(&mut out, 0.0, ROW * 0.9, "start", "", &name(figure));
     for (row, (kind, samples)) in figure.samples.iter().enumerate() {
-        let (y, class) = ((row as f64 + 0.7) * ROW, class(*kind));
+        let y = (row as f64 + 0.7) * ROW;
+        let class = class(*kind);
         text(&mut out, LEFT - 12.0, y + 4.0, "end", "soft", kind.name());
         _ = writeln!(out, "<line x1=\"{LEFT}\" x2=\"{RIGHT}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>");
         for sample in samples {

@@ -27,7 +27,8 @@ const SETTLE: Duration = Duration::from_secs(3);
 const REST: Duration = Duration::from_millis(400);
 
 pub(in crate::bench) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
-    let (herd, agents) = (&cluster.herd, cluster.herd.len());
+    let herd = &cluster.herd;
+    let agents = cluster.herd.len();
     let ears = Ears::of(herd, "user")?;
     cluster.settle(SETTLE);
     for number in 0..EVENTS {

@@ -108,7 +108,8 @@ fn counter_of(kind: Kind, protocol: &str) -> String {
 /// nftables rules that count each cluster's outgoing traffic. Loopback is lossless, so this equals the incoming
 /// traffic.
 fn counters(clusters: &[Cluster]) -> String {
-    let (mut counters, mut rules) = (String::new(), String::new());
+    let mut counters = String::new();
+    let mut rules = String::new();
     for cluster in clusters {
         let network = cluster.kind.place().ip(0);
         for protocol in ["udp", "tcp"] {

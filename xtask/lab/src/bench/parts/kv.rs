@@ -31,10 +31,12 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     if cluster.kind != Kind::Thane {
         return Ok(());
     }
-    let (place, agents) = (cluster.herd.place(), cluster.herd.len());
+    let place = cluster.herd.place();
+    let agents = cluster.herd.len();
     let (teller, told): (Sender<Instant>, Receiver<Instant>) = mpsc::channel();
     for agent in 0..agents {
-        let (ip, teller): (Ipv4Addr, Sender<Instant>) = (place.rpc(agent), teller.clone());
+        let ip: Ipv4Addr = place.rpc(agent);
+        let teller: Sender<Instant> = teller.clone();
         // The thread exits when its agent does.
         thread::spawn(move || watch(ip, &teller));
     }
@@ -42,7 +44,8 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     for number in 0..KEYS {
         let mut writer: Link = Link::to(place.rpc(number * agents / KEYS))?;
         thread::sleep(REST + Duration::from_millis(number as u64 * 27));
-        let (key, value): (String, Vec<u8>) = (format!("bench/{number}"), vec![b'x'; BYTES]);
+        let key: String = format!("bench/{number}");
+        let value: Vec<u8> = vec![b'x'; BYTES];
         let edit: KeyEdit = KeyEdit { key, action: "put".to_owned(), value, ..KeyEdit::default() };
         let since: Instant = Instant::now();
         writer.ask(&Request::WriteKeys(vec![edit]))?;

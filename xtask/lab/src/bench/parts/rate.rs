@@ -44,8 +44,12 @@ struct Trial {
 /// Starts a new cluster after any loss, because the old cluster is still busy with the lost events.
 pub(in crate::bench) fn measure(start: impl Fn() -> Result<Cluster>, figures: &mut Figures) -> Result<()> {
     let mut cluster = start()?;
-    let (agents, kind) = (cluster.herd.len(), cluster.kind);
-    let (mut slow, mut fast, mut best, mut steps) = (0.0, f64::INFINITY, 0.0_f64, 0);
+    let agents = cluster.herd.len();
+    let kind = cluster.kind;
+    let mut slow = 0.0;
+    let mut fast = f64::INFINITY;
+    let mut best = 0.0_f64;
+    let mut steps = 0;
     while steps < STEPS {
         let pace = match (slow > 0.0, fast.is_finite()) {
             (false, false) => SLOWEST,
@@ -62,7 +66,8 @@ pub(in crate::bench) fn measure(start: impl Fn() -> Result<Cluster>, figures: &m
             trial.sent, trial.a_second, trial.lost
         );
         if trial.lost == 0 {
-            (slow, best) = (pace, best.max(trial.a_second));
+            slow = pace;
+            best = best.max(trial.a_second);
             if (trial.sent as f64) < KEPT * pace * SPAN.as_secs_f64() {
                 break;
             }
@@ -79,11 +84,13 @@ pub(in crate::bench) fn measure(start: impl Fn() -> Result<Cluster>, figures: &m
 /// Sends events at this rate, or as fast as the agent accepts them, and waits until all are delivered or deliveries
 /// stop.
 fn trial(cluster: &Cluster, pace: f64) -> Result<Trial> {
-    let (agents, name) = (cluster.herd.len(), format!("rate-{pace:.0}"));
+    let agents = cluster.herd.len();
+    let name = format!("rate-{pace:.0}");
     let ears = Ears::of(&cluster.herd, "user")?;
     let mut sender = Link::to(cluster.herd.place().rpc(0))?;
     cluster.settle(SETTLE);
-    let (since, mut sent) = (Instant::now(), 0);
+    let since = Instant::now();
+    let mut sent = 0;
     while since.elapsed() < SPAN {
         let event = Request::Event { name: name.clone(), payload: Some(vec![b'x'; 64]), coalesce: false };
         sender.ask(&event)?;

@@ -81,7 +81,8 @@ fn send(
     sender.ask(&Request::CreateTopic { name: topic.to_owned(), settings })?;
     let readers: Vec<thread::JoinHandle<Result<Instant>>> = (0..cluster.herd.len())
         .map(|agent: usize| {
-            let (ip, topic): (std::net::Ipv4Addr, String) = (place.rpc(agent), topic.to_owned());
+            let ip: std::net::Ipv4Addr = place.rpc(agent);
+            let topic: String = topic.to_owned();
             thread::spawn(move || read(&mut Link::to(ip)?, &topic, count))
         })
         .collect();
@@ -104,7 +105,8 @@ fn send(
 
 /// Reads `count` messages, and returns when the last one arrived.
 fn read(link: &mut Link, topic: &str, count: usize) -> Result<Instant> {
-    let (mut from, mut left): (String, usize) = ("oldest".to_owned(), count);
+    let mut from: String = "oldest".to_owned();
+    let mut left: usize = count;
     let begun: Instant = Instant::now();
     while left > 0 {
         let wait_ns: u64 = WAIT.as_nanos() as u64;

@@ -76,7 +76,8 @@ async fn start(program: &Path, directory: &Path) -> Result<[Subject; 3]> {
     let public_key = thane(&["operator", "keygen", "operator.key"])?;
     let place = Place::loopback(0);
     let spawn = |number: usize, token: &str, mut settings: serde_json::Value| {
-        let (ip, file) = (place.ip(number), directory.join(format!("{number}.json")));
+        let ip = place.ip(number);
+        let file = directory.join(format!("{number}.json"));
         settings["data_dir"] = json!(directory.join(number.to_string()));
         fs::write(&file, settings.to_string())?;
         let mut command = tied_to_us(program);
@@ -116,12 +117,14 @@ async fn start(program: &Path, directory: &Path) -> Result<[Subject; 3]> {
 /// Returns the agent's CPU time per response, in µs.
 async fn cost_of_a_read(subject: &Subject) -> Result<f64> {
     let used = || cpu_time(iter::once(subject.agent.0.id()));
-    let (before, until) = (used()?, Instant::now() + TURN);
+    let before = used()?;
+    let until = Instant::now() + TURN;
     let mut work = JoinSet::new();
     for _ in 0..ASKING {
         let mut http = Http::connect(subject.ip).await?.with_token(&subject.token);
         work.spawn(async move {
-            let (mut count, path) = (0, health("web"));
+            let mut count = 0;
+            let path = health("web");
             while Instant::now() < until {
                 ensure!(!http.get(&path).await?.is_empty(), "the service is missing");
                 count += 1;

@@ -73,7 +73,8 @@ impl Http {
         }
         self.requests.ready().await?;
         let response = self.requests.send_request(request.body(Full::new(body))?).await?;
-        let (status, index) = (response.status(), response.headers().get("x-consul-index"));
+        let status = response.status();
+        let index = response.headers().get("x-consul-index");
         let index = index.and_then(|index| index.to_str().ok()?.parse().ok()).unwrap_or_default();
         let body = response.into_body().collect().await?.to_bytes();
         ensure!(status.is_success(), "{path}: {status} {}", String::from_utf8_lossy(&body));
@@ -122,7 +123,8 @@ pub(super) async fn ask_dns(ip: Ipv4Addr, name: &str, until: Instant) -> Result<
     let question = question.finish();
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
     socket.connect(SocketAddr::from((ip, DNS_PORT))).await?;
-    let (mut answer, mut count) = ([0; 1500], 0);
+    let mut answer = [0; 1500];
+    let mut count = 0;
     while Instant::now() < until {
         socket.send(&question).await?;
         let size = timeout(PATIENCE, socket.recv(&mut answer)).await??;

@@ -60,7 +60,8 @@ impl Cluster {
     }
 
     fn spawn(&self, agent: usize) -> Result<Killed> {
-        let (ip, seed) = (self.place.ip(agent), self.place.ip(0));
+        let ip = self.place.ip(agent);
+        let seed = self.place.ip(0);
         let folder = self.folder.join(name(agent));
         // A killed agent restarts without its previous services.
         fs::remove_dir_all(&folder).ok();

@@ -67,21 +67,24 @@ impl RpcClient {
     pub(super) async fn new(pipe: Pipe, work: Work, lease: Duration) -> Result<Self> {
         let mut session = String::new();
         if matches!(work, Work::Lock | Work::Handover) {
-            let (change, lease_ms) = ("open".to_owned(), lease.as_millis() as u64);
+            let change = "open".to_owned();
+            let lease_ms = lease.as_millis() as u64;
             session = pipe.call(&ChangeSession { change, lease_ms, ..ChangeSession::default() }).await?;
         }
         Ok(Self { pipe, work, id: Id::new(), session })
     }
 
     pub(super) async fn wait_for_lock(&self) -> Result<()> {
-        let (name, session) = (CONTENDED.to_owned(), self.session.clone());
+        let name = CONTENDED.to_owned();
+        let session = self.session.clone();
         let take = TakeLock { name, session, value: Vec::new(), wait_ns: 30_000_000_000 };
         ensure!(self.pipe.call(&take).await?.fence > 0, "timed out waiting for the lock");
         Ok(())
     }
 
     async fn write(&self, action: &str, key: String, value: Vec<u8>) -> Result<()> {
-        let (action, session) = (action.to_owned(), self.session.clone());
+        let action = action.to_owned();
+        let session = self.session.clone();
         let edit = ConsistentEdit { key, action, value, session, expects: None };
         self.pipe.call(&WriteConsistentKeys { edits: vec![edit] }).await.map(drop)
     }

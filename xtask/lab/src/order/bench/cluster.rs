@@ -46,7 +46,8 @@ enum Agents {
 impl Cluster {
     /// Starts the agents, and waits until each of them can write.
     pub(super) async fn start(system: System<'_>, count: usize) -> Result<Self> {
-        let (place, folders) = (Place::loopback(7), Folders::make("keys")?);
+        let place = Place::loopback(7);
+        let folders = Folders::make("keys")?;
         let agents = match system {
             System::Thane(program) => {
                 let flags = folders.flags_with_http(place, VOTERS);
@@ -85,7 +86,8 @@ fn start_consul(count: usize, place: Place, folders: &Folders) -> Result<Vec<Kil
         None => clients::program("consul")?.context("`consul` is missing; put it on the PATH")?,
     };
     let start = |agent| {
-        let (ip, mut command) = (place.ip(agent), tied_to_us(&program));
+        let ip = place.ip(agent);
+        let mut command = tied_to_us(&program);
         command.arg("agent").arg(format!("-node={}", name(agent))).arg("-data-dir").arg(folders.of(agent));
         command.args([format!("-bind={ip}"), format!("-client={ip}"), format!("-hcl={CONSUL_SETTINGS}")]);
         command.arg(format!("-retry-join={}", place.ip(0))).arg("-retry-interval=1s");

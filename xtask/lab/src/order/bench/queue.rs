@@ -85,14 +85,16 @@ async fn with_thane(program: &Path) -> Result<Measurement> {
     // `cat` holds the lock until its input is closed.
     let mut holder = lock(0, "cat")?;
     wait_for(1).await?;
-    let (empty, mut waiters) = (entries().await?, Vec::new());
+    let empty = entries().await?;
+    let mut waiters = Vec::new();
     for waiter in 0..WAITERS {
         waiters.push(lock(waiter, "true")?);
         sleep(ARRIVAL_INTERVAL).await;
     }
     wait_for(1 + WAITERS).await?;
     sleep(SETTLE).await;
-    let (queued, started) = (entries().await?, Instant::now());
+    let queued = entries().await?;
+    let started = Instant::now();
     drop(holder.0.stdin.take());
     for waiter in &mut waiters {
         let status = waiter.0.wait()?;
@@ -108,12 +110,15 @@ async fn with_etcd() -> Result<Measurement> {
     let _servers = etcd::start(&etcd::program()?, &folders.0, &ips)?;
     let leader = etcd::leader(&ips).await?;
 
-    let (mut holder, holders_lease) = (Etcd::connect(leader).await?, WAITERS as u64 + 1);
+    let mut holder = Etcd::connect(leader).await?;
+    let holders_lease = WAITERS as u64 + 1;
     holder.grant_lease(holders_lease, LEASE_SECONDS).await?;
     holder.lock(LOCK, holders_lease).await?;
-    let (empty, mut waiters) = (etcd::log_entries(leader).await?, JoinSet::new());
+    let empty = etcd::log_entries(leader).await?;
+    let mut waiters = JoinSet::new();
     for waiter in 0..WAITERS {
-        let (mut etcd, lease) = (Etcd::connect(ips[waiter % VOTERS]).await?, waiter as u64 + 1);
+        let mut etcd = Etcd::connect(ips[waiter % VOTERS]).await?;
+        let lease = waiter as u64 + 1;
         etcd.grant_lease(lease, LEASE_SECONDS).await?;
         waiters.spawn(async move {
             etcd.lock(LOCK, lease).await?;
@@ -122,7 +127,8 @@ async fn with_etcd() -> Result<Measurement> {
         sleep(ARRIVAL_INTERVAL).await;
     }
     sleep(SETTLE).await;
-    let (queued, started) = (etcd::log_entries(leader).await?, Instant::now());
+    let queued = etcd::log_entries(leader).await?;
+    let started = Instant::now();
     holder.revoke_lease(holders_lease).await?;
     waiters.join_all().await.into_iter().collect::<Result<()>>()?;
     let took = started.elapsed();

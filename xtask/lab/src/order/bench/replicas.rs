@@ -32,7 +32,8 @@ pub(super) async fn run(program: &Path) -> Result<()> {
     println!(
         "==> {VOTERS} voters; {REPLICAS} new replicas load {megabytes} MB over {LINK_MEGABITS} Mbit/s links"
     );
-    let (agents, folders) = (VOTERS + REPLICAS, Folders::make("replicas")?);
+    let agents = VOTERS + REPLICAS;
+    let folders = Folders::make("replicas")?;
     network::build(agents)?;
     network::come_in()?;
     let mut herd =
@@ -46,7 +47,9 @@ pub(super) async fn run(program: &Path) -> Result<()> {
     let writer = tokio::spawn(keep_writing(fill().await?));
 
     let sent = || (0..VOTERS).map(network::bytes_sent).sum::<Result<u64>>();
-    let (before, started, mut readers) = (sent()?, Instant::now(), JoinSet::new());
+    let before = sent()?;
+    let started = Instant::now();
+    let mut readers = JoinSet::new();
     for replica in VOTERS..agents {
         herd.revive(replica)?;
         readers.spawn(retry(move || async move {
@@ -56,7 +59,8 @@ pub(super) async fn run(program: &Path) -> Result<()> {
         sleep(START_INTERVAL).await;
     }
     let loaded = readers.join_all().await.into_iter().flatten().count();
-    let (sent, took) = ((sent()? - before) as f64 / 1e6, started.elapsed());
+    let sent = (sent()? - before) as f64 / 1e6;
+    let took = started.elapsed();
     writer.abort();
     println!(
         "    {loaded} replicas serve reads after {took:.1?}; the voters sent {sent:.0} MB, or {:.2} copies per replica",
@@ -69,7 +73,8 @@ pub(super) async fn run(program: &Path) -> Result<()> {
 /// Writes values that cannot be compressed, and waits until all voters have them.
 async fn fill() -> Result<Http> {
     wait_until_writable(PLACE.ip(0)).await?;
-    let (mut http, mut rng) = (Http::to(PLACE.ip(0)).await?, SimRng::new(0, "values", 0));
+    let mut http = Http::to(PLACE.ip(0)).await?;
+    let mut rng = SimRng::new(0, "values", 0);
     for key in 0..KEYS {
         let value: Vec<_> = (0..VALUE_BYTES / 8).flat_map(|_| rng.u64().to_le_bytes()).collect();
         http.put_all([(format!("data/{key}"), &value[..])]).await?;

@@ -81,7 +81,8 @@ pub(super) async fn run(program: &Path, many: usize, time: Duration) -> Result<(
         (Lock, OneAtLeader),
         (Handover, Separate(100)),
     ];
-    let (folders, etcd) = (Folders::make("writes")?, etcd::program()?);
+    let folders = Folders::make("writes")?;
+    let etcd = etcd::program()?;
     compare([program, &etcd], &folders, &loads, time).await?;
 
     println!("==> The same, but each sync takes {SLOW_SYNC:?} longer");
@@ -95,7 +96,8 @@ pub(super) async fn run(program: &Path, many: usize, time: Duration) -> Result<(
 /// Writes a script that runs a binary under `strace`, which delays its syncs and intercepts no other system call.
 fn with_slow_disk(program: &Path, folders: &Folders) -> Result<PathBuf> {
     let script = folders.0.join(program.file_name().unwrap_or_default()).with_extension("sh");
-    let (program, delay) = (program.to_string_lossy().replace('\'', r"'\''"), SLOW_SYNC.as_micros());
+    let program = program.to_string_lossy().replace('\'', r"'\''");
+    let delay = SLOW_SYNC.as_micros();
     let syncs = format!("--trace=fsync,fdatasync --inject=fsync,fdatasync:delay_enter={delay}");
     fs::write(
         &script,
@@ -127,7 +129,8 @@ async fn compare(
 
     println!("    {:<42}{:>9}{:>9}{:>7}   p99 in ms", "", "Thane/s", "etcd/s", "ratio");
     for &(work, clients) in loads {
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
         for _ in 0..TURNS {
             ours.push(on_thane(work, clients.connections(&voters), time).await?);
             theirs.push(on_etcd(work, clients.connections(&servers), time).await?);
@@ -157,7 +160,8 @@ async fn on_thane(work: Work, (connections, count): (Vec<Ipv4Addr>, usize), time
         }
         return load(clients, time).await;
     }
-    let (mut pipes, mut clients) = (Vec::new(), Vec::new());
+    let mut pipes = Vec::new();
+    let mut clients = Vec::new();
     for ip in connections {
         pipes.push(Pipe::to(ip).await?);
     }
@@ -168,7 +172,8 @@ async fn on_thane(work: Work, (connections, count): (Vec<Ipv4Addr>, usize), time
 }
 
 async fn on_etcd(work: Work, (connections, count): (Vec<Ipv4Addr>, usize), time: Duration) -> Result<Rate> {
-    let (mut channels, mut clients) = (Vec::new(), Vec::new());
+    let mut channels = Vec::new();
+    let mut clients = Vec::new();
     for ip in connections {
         channels.push(Etcd::connect(ip).await?);
     }

@@ -91,7 +91,8 @@ fn backward_reads(reads: &[Observation]) -> Vec<String> {
         let mut by_return = by_call.clone();
         by_call.sort_by_key(|read| read.called);
         by_return.sort_by_key(|read| read.returned);
-        let (mut completed, mut newest) = (by_return.into_iter().peekable(), None::<&Observation>);
+        let mut completed = by_return.into_iter().peekable();
+        let mut newest = None::<&Observation>;
         for read in by_call {
             while let Some(earlier) = completed.next_if(|earlier| earlier.returned < read.called) {
                 newest = newest.filter(|newest| newest.version >= earlier.version).or(Some(earlier));
@@ -201,7 +202,9 @@ fn stalled_clients(history: &History, period: &Period, patience: Duration) -> Op
 
 /// Finds jobs that printed a line after a later job had started. The jobs share one pipe, so this needs no clock.
 fn overlapping_jobs(ticks: &[Tick]) -> Vec<String> {
-    let (mut started, mut reported, mut latest) = (BTreeSet::new(), BTreeSet::new(), None::<&Tick>);
+    let mut started = BTreeSet::new();
+    let mut reported = BTreeSet::new();
+    let mut latest = None::<&Tick>;
     let mut violations = Vec::new();
     for tick in ticks {
         if started.insert(identity(tick)) {
@@ -223,7 +226,8 @@ fn overlapping_jobs(ticks: &[Tick]) -> Vec<String> {
 
 fn falling_tokens(ticks: &[Tick]) -> Vec<String> {
     let describe = |pair: &[&Tick]| {
-        let (earlier, Tick { at, agent, fencing_token, .. }) = (pair[0].fencing_token, pair[1]);
+        let earlier = pair[0].fencing_token;
+        let Tick { at, agent, fencing_token, .. } = pair[1];
         format!("at {at:.2?}, a job at {} got the token {fencing_token} after {earlier}", name(*agent))
     };
     let jobs = first_ticks(ticks);

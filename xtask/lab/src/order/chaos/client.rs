@@ -99,7 +99,8 @@ impl Connection {
                 entry_in(&http.get(&format!("/v1/kv/{key}?{}", parameter(consistency))).await?)
             }
             Self::Rpc(link) => {
-                let (prefix, is_stale) = (key.to_owned(), consistency == Consistency::Stale);
+                let prefix = key.to_owned();
+                let is_stale = consistency == Consistency::Stale;
                 let read = ReadConsistentKeys { prefix, is_whole: true, is_stale, ..Default::default() };
                 Ok(link
                     .call(&read)
@@ -119,8 +120,8 @@ impl Connection {
                 Ok(http.send(method, &format!("/v1/kv/{key}{condition}"), text).await?.text()?.parse()?)
             }
             Self::Rpc(link) => {
-                let (key, action) =
-                    (key.to_owned(), if value.is_some() { "put" } else { "delete" }.to_owned());
+                let key = key.to_owned();
+                let action = if value.is_some() { "put" } else { "delete" }.to_owned();
                 let edit = ConsistentEdit { key, action, value: text.into(), expects, ..Default::default() };
                 match link.call(&WriteConsistentKeys { edits: vec![edit] }).await {
                     Ok(_) => Ok(true),

@@ -87,8 +87,8 @@ impl Cluster {
 
     /// An identity needs a data directory, so the last agent gets one too. It never becomes a voter, so it has the role `locks`.
     fn flags_with_identities(program: &Path, folders: &Folders) -> Result<Extra> {
-        let (operator, common) =
-            (Operator::new(program, &folders.0)?, folders.flags_with_http(PLACE, AGENTS));
+        let operator = Operator::new(program, &folders.0)?;
+        let common = folders.flags_with_http(PLACE, AGENTS);
         let identity = |agent| operator.flags(&name(agent), if agent < DISKS { "voter" } else { "locks" });
         let identities: Vec<_> = (0..AGENTS).map(identity).collect::<Result<_>>()?;
         Ok(Arc::new(move |agent| [common(agent), identities[agent].clone()].concat()))
@@ -123,7 +123,8 @@ impl Cluster {
 
     /// Writes large keys with this prefix through this agent. Their values cannot be compressed.
     pub(super) async fn write_ballast(agent: usize, prefix: &str) -> Result<()> {
-        let (mut link, mut rng) = (Link::to(PLACE.ip(agent)).await?, SimRng::new(0, "ballast", 0));
+        let mut link = Link::to(PLACE.ip(agent)).await?;
+        let mut rng = SimRng::new(0, "ballast", 0);
         let value: Vec<_> = (0..BALLAST_BYTES / 8).flat_map(|_| rng.u64().to_le_bytes()).collect();
         for key in (0..BALLAST_KEYS).map(|key| format!("{prefix}/{key}")) {
             let edit =
@@ -164,8 +165,8 @@ impl Cluster {
 
     /// Requests a change until the voters' status reflects it. It goes through a non-voter, unless roles forbid that.
     async fn change_voters(&mut self, change: &str, agent: usize) -> Result<()> {
-        let (request, voters) =
-            (ChangeOrder { change: change.to_owned(), member: name(agent) }, &self.voters);
+        let request = ChangeOrder { change: change.to_owned(), member: name(agent) };
+        let voters = &self.voters;
         let through = if self.has_identities { voters[0] } else { AGENTS - 1 };
         self.leader = retry(|| async {
             let response = timeout(PATIENCE, Link::to(PLACE.ip(through)).await?.call(&request)).await;

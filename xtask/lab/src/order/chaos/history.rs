@@ -142,7 +142,8 @@ impl Recorder {
 
     pub(super) fn complete(&self, index: usize, action: Action) {
         let operation = &mut self.history().operations[index];
-        (operation.returned, operation.action) = (Some(self.now()), action);
+        operation.returned = Some(self.now());
+        operation.action = action;
     }
 }
 

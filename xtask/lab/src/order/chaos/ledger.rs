@@ -35,7 +35,8 @@ impl Ledger {
     pub(super) async fn start(pause: Duration) -> Result<Self> {
         create(&mut Link::to(PLACE.ip(0)).await?, &[("keep", "10000000"), ("keep-bytes", "1073741824")])
             .await?;
-        let (started, is_running) = (Instant::now(), Arc::new(AtomicBool::new(true)));
+        let started = Instant::now();
+        let is_running = Arc::new(AtomicBool::new(true));
         let publishers =
             (0..AGENTS).map(|agent| publish(agent, pause, started, Arc::clone(&is_running))).collect();
         Ok(Self { publishers, is_running })
@@ -52,7 +53,8 @@ impl Ledger {
         if numbers.is_empty() {
             violations.push("no message was acknowledged".to_owned());
         }
-        let (deadline, mut members) = (Instant::now() + patience, BTreeMap::new());
+        let deadline = Instant::now() + patience;
+        let mut members = BTreeMap::new();
         for agent in 0..AGENTS {
             let count =
                 |heard: &[Heard]| heard.iter().filter(|message| message.number <= last).count() as u64;
@@ -84,7 +86,8 @@ async fn publish(
     started: Instant,
     is_running: Arc<AtomicBool>,
 ) -> Vec<Wanted> {
-    let (mut wanted, mut connection) = (Vec::new(), None);
+    let mut wanted = Vec::new();
+    let mut connection = None;
     let now = || started.elapsed().as_nanos() as u64;
     while is_running.load(Ordering::Relaxed) {
         sleep(pause).await;
@@ -92,7 +95,8 @@ async fn publish(
             connection = timeout(TIMEOUT, Link::to(PLACE.ip(agent))).await.ok().and_then(Result::ok);
         }
         let Some(link) = &mut connection else { continue };
-        let (text, since) = (format!("{agent}.{}", wanted.len()), now());
+        let text = format!("{agent}.{}", wanted.len());
+        let since = now();
         let number =
             timeout(TIMEOUT, link.publish(vec![text.clone().into()])).await.ok().and_then(Result::ok);
         if number.is_none() {

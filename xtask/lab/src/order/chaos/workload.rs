@@ -61,7 +61,8 @@ impl Workload {
         create_everywhere(&polled_key, &agents).await?;
         create_everywhere(&watched_key, &agents).await?;
 
-        let (recorder, mut clients) = (Recorder::new(agents.clone()), JoinSet::new());
+        let recorder = Recorder::new(agents.clone());
+        let mut clients = JoinSet::new();
         let actor = |agent, entrance, key: &str| Actor {
             client: Client::new(agent, entrance),
             key: key.to_owned(),
@@ -101,8 +102,8 @@ impl Workload {
             sleep(CHECK_INTERVAL).await;
             period.ended = self.now();
             let mut history = self.recorder.history();
-            let (requests, jobs) =
-                (checks::request_progress(&history, &period), checks::job_progress(&history, &period));
+            let requests = checks::request_progress(&history, &period);
+            let jobs = checks::job_progress(&history, &period);
             if requests.iter().chain(&jobs).all(|client| client.has_succeeded || client.stall > self.patience)
             {
                 history.periods.push(period);
@@ -114,7 +115,8 @@ impl Workload {
     /// Writes the watched key through the first of these agents that works, and returns the new version.
     pub(super) async fn announce(&self, agents: &[usize]) -> Option<u64> {
         for &agent in agents {
-            let (mut client, value) = (Client::new(agent, Entrance::Rpc), self.now().as_micros() as u64);
+            let mut client = Client::new(agent, Entrance::Rpc);
+            let value = self.now().as_micros() as u64;
             if client.write(&self.watched_key, Some(value), None).await.is_ok()
                 && let Ok(Some(entry)) = client.read(&self.watched_key, Consistency::Default).await
             {
@@ -134,7 +136,8 @@ impl Workload {
 
     /// Waits until a job at this agent holds the lock, and keeps that job running.
     pub(super) async fn pin_job(&self, agent: usize) -> Result<Pin> {
-        let (pin, known) = (self.jobs.pin(agent)?, self.recorder.history().ticks.len());
+        let pin = self.jobs.pin(agent)?;
+        let known = self.recorder.history().ticks.len();
         self.wait_until(|history| {
             let last = history.ticks[known..].last_chunk::<PINNED_TICKS>();
             last.is_some_and(|ticks| ticks.iter().all(|tick| tick.agent == agent && tick.job == ticks[0].job))
@@ -221,7 +224,8 @@ impl Actor {
                     (Action::Delete { expected: value }, None, Some(version))
                 }
                 (Ok(entry), 1 | 2) => {
-                    let (expected, version) = (entry.map(|it| it.value), entry.map_or(0, |it| it.version));
+                    let expected = entry.map(|it| it.value);
+                    let version = entry.map_or(0, |it| it.version);
                     (Action::Swap { expected, new }, Some(new), Some(version))
                 }
                 _ => (Action::Put(new), Some(new), None),
@@ -251,7 +255,8 @@ impl Actor {
     async fn watch(mut self, consistency: Consistency) {
         let mut index = 0;
         loop {
-            let (called, is_blocking) = (self.recorder.now(), index > 0);
+            let called = self.recorder.now();
+            let is_blocking = index > 0;
             if let Ok(entry) = self.client.watch(&self.key, consistency, &mut index).await
                 && (!is_blocking || self.proxy.passes_notifications())
             {
@@ -262,7 +267,8 @@ impl Actor {
     }
 
     fn observation(&self, consistency: Consistency, called: Duration, entry: Option<Entry>) -> Observation {
-        let (source, returned) = (self.client.source, self.recorder.now());
+        let source = self.client.source;
+        let returned = self.recorder.now();
         Observation { source, consistency, called, returned, version: entry.map(|entry| entry.version) }
     }
 }

@@ -25,7 +25,8 @@ fn main() {
     }));
     let mut arguments =
         std::env::args().skip(1).map(|address| address.parse::<SocketAddr>().expect("an address"));
-    let (guarded, six) = (arguments.next().expect("an address"), arguments.next().expect("another address"));
+    let guarded = arguments.next().expect("an address");
+    let six = arguments.next().expect("another address");
     block_on(async {
         let wrong = Client::connect(guarded, Some("simsalabim")).await;
         assert_eq!(wrong.err().as_deref(), Some("Invalid authentication token"));

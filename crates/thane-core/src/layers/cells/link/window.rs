@@ -47,10 +47,12 @@ impl Window {
     pub(super) fn acknowledge(&mut self, now: Time, total: u64) {
         let covered = self.flight.partition_point(|(sent, _)| *sent <= total);
         let Some((sent, at)) = self.flight.drain(..covered).next_back() else { return };
-        let (bytes, delay) = (sent - self.acknowledged, now.since(at));
+        let bytes = sent - self.acknowledged;
+        let delay = now.since(at);
         // A window that is mostly unused says nothing about the path.
         let is_used = 2 * (self.sent - self.acknowledged) >= self.size;
-        (self.acknowledged, self.base) = (sent, self.base.min(delay));
+        self.acknowledged = sent;
+        self.base = self.base.min(delay);
         if delay > self.base + QUEUEING.max(self.base / 2) {
             self.size = self.size.saturating_sub(bytes / 2).max(BYTES_MIN);
         } else if is_used {

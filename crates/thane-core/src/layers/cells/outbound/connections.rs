@@ -183,12 +183,14 @@ impl Cells {
         let Some(Connection { contact, state, .. }) = self.outbound.connections.get_mut(&stream) else {
             return;
         };
-        let (contact, now) = (contact.clone(), cx.now());
+        let contact = contact.clone();
+        let now = cx.now();
         let obstacle = match (&mut *state, reply) {
             (&mut State::Greeting { since, offer, .. }, Some(Message::Linked { first })) => {
                 // Connecting takes one round trip, and the greeting another.
                 let round_trip = now.since(since) / 2;
-                let (link, timeout_min) = (Link::new(first, offer), cx.config().probe_timeout);
+                let link = Link::new(first, offer);
+                let timeout_min = cx.config().probe_timeout;
                 *state =
                     State::Linked(Session::new(now, link, RoundTrip::guess(round_trip), timeout_min).into());
                 cx.counters().cell_links_opened += 1;
@@ -304,7 +306,8 @@ impl Cells {
         stream: StreamId,
     ) {
         let Some(connection) = self.outbound.connections.get_mut(&stream) else { return };
-        let (now, addr) = (cx.now(), connection.contact.addr);
+        let now = cx.now();
+        let addr = connection.contact.addr;
         let request = Request { retry_for: call.retry_until.since(now), ..call.request.clone() };
         let number = if let State::Linked(session) = &mut connection.state {
             let Delivery { is_repeatable, role, needs_locks_role, .. } = call.delivery;
@@ -420,7 +423,8 @@ impl Cells {
         let Some(Connection { contact, state, .. }) = self.outbound.connections.get_mut(&stream) else {
             return;
         };
-        let (contact, now) = (contact.clone(), cx.now());
+        let contact = contact.clone();
+        let now = cx.now();
         let silence = Ending::Failed(Obstacle::Fault(StreamFault::Silent, contact.addr));
         match state {
             State::Greeting { extension, .. } => {
@@ -496,7 +500,8 @@ impl Cells {
         self.outbound.unshare(stream, &contact);
         // The waiters of a stalled link have already redialed.
         let is_worth_redial = matches!(&state, State::Linked(session) if !session.is_stalled());
-        let (mut unsent, mut sent) = (Vec::new(), Vec::new());
+        let mut unsent = Vec::new();
+        let mut sent = Vec::new();
         match state {
             State::Greeting { .. } => {}
             State::Single(caller) => sent.extend(caller),
@@ -532,7 +537,8 @@ impl Cells {
             } else if call.may_repeat() {
                 cx.counters().cell_calls_repeated += 1;
                 // A blocking query may have outlived the contacts that its round began with.
-                (call.repeats, call.round) = (call.repeats + 1, Round::default());
+                call.repeats = call.repeats + 1;
+                call.round = Round::default();
             } else {
                 self.end_call(cx, caller, call, Err(CallError::Uncertain));
                 continue;

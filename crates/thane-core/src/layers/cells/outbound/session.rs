@@ -89,7 +89,8 @@ impl Session {
     /// Queues a request, and returns the call's number.
     pub(super) fn open(&mut self, caller: Caller, opening: Opening) -> u64 {
         self.last_number += 1;
-        let (number, credit) = (self.last_number, credit_share(self.calls.len()));
+        let number = self.last_number;
+        let credit = credit_share(self.calls.len());
         self.calls.insert(number, Open { caller, granted: credit, received: 0, consumed: 0 });
         // The size of a request is limited, so it needs no credit.
         self.link.begin(number, u64::MAX);
@@ -146,13 +147,15 @@ impl Session {
     // ---- liveness ----
 
     pub(super) fn heard(&mut self, now: Time) {
-        (self.heard_at, self.stalled_at) = (now, None);
+        self.heard_at = now;
+        self.stalled_at = None;
     }
 
     /// Sends a ping, unless one is outstanding.
     pub(super) fn ping(&mut self, now: Time) {
         if self.pinged.is_none() {
-            (self.pinged, self.pinged_at) = (Some(self.last_number), now);
+            self.pinged = Some(self.last_number);
+            self.pinged_at = now;
             self.link.send(Frame::Ping);
         }
     }

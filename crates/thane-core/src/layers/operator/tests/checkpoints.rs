@@ -277,7 +277,8 @@ fn node_with(records: Vec<Record>) -> (Node, View) {
 /// Returns the records of a replica that has applied a checkpoint, and a replica of an earlier release with one more token.
 fn mixed_releases() -> (Vec<Record>, View) {
     let history = [token("a", 1, None), token("b", 1, Some(2)), token("c", 2, Some(3))];
-    let (current, older) = (replica(20, &history), replica(20, &history));
+    let current = replica(20, &history);
+    let older = replica(20, &history);
     // The earlier release stores a checkpoint without applying it.
     for record in checkpoint(&current, Scope::Tokens, 10) {
         older.write().store(record);
@@ -292,7 +293,8 @@ fn an_older_initiator_delivers_its_history_only_once() {
     let (mut node, view) = node_with(records);
     let mut count_requests = || {
         let (mut session, first) = Session::begin(&older);
-        let (mut next, mut count) = (Some(first), 0);
+        let mut next = Some(first);
+        let mut count = 0;
         while let Some(request) = next {
             // The earlier release applies only checkpoints with a list.
             let request = match wire::decode(&request).unwrap() {
@@ -304,7 +306,8 @@ fn an_older_initiator_delivers_its_history_only_once() {
             let serve = OperatorCommand::Serve { request: wire::encode(&request).into() }.encode();
             let answer = wire::decode(&node.command_layer(Time::ZERO, NUMBER, &serve).unwrap());
             let Ok(command::OperatorAnswer::Response(response)) = answer else { panic!("{answer:?}") };
-            (next, count) = (session.step(&older, &response).unwrap().request, count + 1);
+            next = session.step(&older, &response).unwrap().request;
+            count = count + 1;
         }
         count
     };

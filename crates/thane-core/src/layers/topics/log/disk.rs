@@ -80,7 +80,8 @@ pub(in crate::layers::topics) fn forget(topic: u64, changes: &mut Changes) {
 
 /// Deletes a topic's messages. Positions are not reset, so that an old cursor cannot point into later messages.
 pub(in crate::layers::topics) fn clear(topic: u64, rows: &[(Bytes, Bytes)], changes: &mut Changes) {
-    let (entries, next) = (entry_key(topic, 0)..=entry_key(topic, u64::MAX), topic_key(NEXT, topic));
+    let entries = entry_key(topic, 0)..=entry_key(topic, u64::MAX);
+    let next = topic_key(NEXT, topic);
     let last =
         rows.iter().rev().find(|(key, _)| entries.start()[..] <= key[..] && key[..] <= entries.end()[..]);
     let end =
@@ -119,7 +120,9 @@ impl Entry {
         if fields < 5 {
             return Err(DecodeError::Malformed("an entry of a topic has too few fields"));
         }
-        let (kind, position, at) = (r.u8("kind")?, r.u64("position")?, r.u64("at")?);
+        let kind = r.u8("kind")?;
+        let position = r.u64("position")?;
+        let at = r.u64("at")?;
         let what = match kind {
             kind::BATCH | kind::LATE => {
                 let whole = Bytes::copy_from_slice(r.bytes("batch")?.unwrap_or_default());
@@ -176,13 +179,16 @@ impl PublisherState {
 impl Log {
     /// Starts persisting entries. With `is_awaited`, subscribers can read an entry only once it is on disk.
     pub(in crate::layers::topics) fn keep_on_disk(&mut self, is_awaited: bool) {
-        (self.disk.is_there, self.disk.is_awaited) = (true, is_awaited);
+        self.disk.is_there = true;
+        self.disk.is_awaited = is_awaited;
     }
 
     /// Marks the whole log to be rewritten.
     pub(in crate::layers::topics) fn rewrite(&mut self) {
         let Self { disk, senders, eras, first, .. } = self;
-        (disk.has, disk.given, disk.removed) = (*first, *first, *first);
+        disk.has = *first;
+        disk.given = *first;
+        disk.removed = *first;
         disk.is_era_changed = true;
         disk.forgotten = eras.forgotten.publishers().collect();
         disk.changed = senders.keys().cloned().collect();
@@ -277,14 +283,17 @@ impl Log {
     /// Notes that the last record is on disk. Returns whether subscribers can now read more.
     pub(in crate::layers::topics) fn written(&mut self) -> bool {
         let before = self.readable();
-        (self.disk.has, self.disk.is_awaited) = (self.disk.given, true);
+        self.disk.has = self.disk.given;
+        self.disk.is_awaited = true;
         self.readable() > before
     }
 
     /// Notes that the last record failed, so that subscribers stop waiting for the disk.
     pub(in crate::layers::topics) fn not_written(&mut self) {
         let Self { disk, senders, eras, .. } = self;
-        (disk.given, disk.removed, disk.is_awaited) = (disk.has, 0, false);
+        disk.given = disk.has;
+        disk.removed = 0;
+        disk.is_awaited = false;
         disk.is_era_changed = true;
         disk.forgotten = eras.forgotten.publishers().collect();
         disk.changed = senders.keys().cloned().collect();
@@ -318,7 +327,9 @@ impl Log {
         self.entries.push_back(entry);
         self.is_restored = true;
         let end = self.first + self.entries.len() as u64;
-        (self.disk.given, self.disk.has, self.disk.removed) = (end, end, self.first);
+        self.disk.given = end;
+        self.disk.has = end;
+        self.disk.removed = self.first;
         Ok(())
     }
 
@@ -382,7 +393,8 @@ impl Log {
         if fields < 4 {
             return Err(DecodeError::Malformed("a sender of a topic has too few fields"));
         }
-        let (visible, newest) = (r.u64("told")?, r.u64("newest")?);
+        let visible = r.u64("told")?;
+        let newest = r.u64("newest")?;
         let [known, lost] = [IntervalSet::read(r, "known")?, IntervalSet::read(r, "lost")?];
         let rejected = if fields > 4 { IntervalSet::read(r, "rejected")? } else { IntervalSet::NONE };
         // After era 0, only an older release writes a row without a stamp.
@@ -391,11 +403,12 @@ impl Log {
         self.is_restored = true;
         let era = era.min(self.era());
         let publisher = self.sender(sender);
-        (publisher.rejected, publisher.era) = (rejected, era);
+        publisher.rejected = rejected;
+        publisher.era = era;
         known.ranges().iter().for_each(|range| publisher.known.add(range.clone()));
         lost.ranges().iter().for_each(|range| publisher.lost.add(range.clone()));
-        (publisher.delivered, publisher.newest) =
-            (publisher.delivered.max(visible), publisher.newest.max(newest));
+        publisher.delivered = publisher.delivered.max(visible);
+        publisher.newest = publisher.newest.max(newest);
         Ok(())
     }
 }

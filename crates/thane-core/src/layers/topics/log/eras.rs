@@ -163,7 +163,8 @@ impl Log {
             merged.is_ahead = stamps.era < before;
             merged.was_away = stamps.era > before && self.enter(stamps.era, now);
         }
-        let (era, horizon) = (self.era(), self.horizon());
+        let era = self.era();
+        let horizon = self.horizon();
         for (index, known) in theirs.iter().enumerate() {
             let ours = self.senders.get(&known.sender).map(|publisher| publisher.era);
             let stamp = match stamps {
@@ -231,7 +232,8 @@ impl Log {
         let running = self.senders.keys().filter(|sender| sender.is_group()).chain(&self.eras.local);
         let needed: BTreeSet<_> = dependencies.flatten().chain(running).chain(&retained).cloned().collect();
         self.leaves_era();
-        (self.eras.current, self.eras.began) = (era, now);
+        self.eras.current = era;
+        self.eras.began = now;
         for sender in &needed {
             self.stamp(sender, era);
         }
@@ -291,7 +293,8 @@ impl Log {
         if self.senders.len() <= RETAINED_PUBLISHERS_MAX {
             return false;
         }
-        let (first, mut retained) = (self.first, self.senders.values().filter(|it| !it.is_drained()).count());
+        let first = self.first;
+        let mut retained = self.senders.values().filter(|it| !it.is_drained()).count();
         while retained > RETAINED_PUBLISHERS_MAX && !self.entries.is_empty() {
             if self.lingering == 0 {
                 self.linger_oldest();
@@ -304,7 +307,8 @@ impl Log {
 
     /// Removes the publishers behind the horizon that have no messages left. Returns their number.
     pub(crate) fn forget_publishers(&mut self) -> usize {
-        let (era, horizon) = (self.era(), self.horizon());
+        let era = self.era();
+        let horizon = self.horizon();
         if era == 0 {
             return 0;
         }

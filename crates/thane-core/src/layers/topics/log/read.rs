@@ -206,11 +206,13 @@ impl Log {
         is_read: impl Fn(&MessageBatch, u64) -> bool,
         mut take: impl FnMut(Delivery, u64, u64),
     ) -> u64 {
-        let (mut at, mut taken) = (from.min(self.next), 0);
+        let mut at = from.min(self.next);
+        let mut taken = 0;
         let first = self.front();
         if at < first {
             take(Delivery::Gap { sender: None, count: first - at, why: GapReason::Trimmed }, first, 0);
-            (at, taken) = (first, 1);
+            at = first;
+            taken = 1;
         }
         let start = self.entries.partition_point(|entry| entry.position + entry.length() <= at);
         let readable = self.readable();
@@ -221,12 +223,14 @@ impl Log {
                     if taken >= count {
                         return at;
                     }
-                    (at, taken) = (at + 1, taken + 1);
+                    at = at + 1;
+                    taken = taken + 1;
                     take(Delivery::Gap { sender: sender.clone(), count: *missing, why: *why }, at, 0);
                 }
                 EntryKind::Batch(batch) => {
                     for index in at.saturating_sub(entry.position)..batch.payloads.len() as u64 {
-                        let (payload, number) = (&batch.payloads[index as usize], batch.id.first + index);
+                        let payload = &batch.payloads[index as usize];
+                        let number = batch.id.first + index;
                         if is_read(batch, number) {
                             at += 1;
                             continue;
@@ -235,7 +239,8 @@ impl Log {
                             return at;
                         }
                         bytes = bytes.saturating_sub(payload.len());
-                        (at, taken) = (at + 1, taken + 1);
+                        at = at + 1;
+                        taken = taken + 1;
                         let item = Delivery::Message {
                             sender: batch.author(index).clone(),
                             number,
@@ -318,7 +323,9 @@ impl Log {
     /// position is exact. The position is inexact if some publishers did not fit in the version vector, so that `time`
     /// was used for them instead.
     pub(crate) fn first_unread(&self, read: &VersionVector, time: u64) -> (u64, bool) {
-        let (mut first, mut is_exact, mut gaps_from) = (None, true, None);
+        let mut first = None;
+        let mut is_exact = true;
+        let mut gaps_from = None;
         for entry in &self.entries {
             let batch = match &entry.what {
                 EntryKind::Batch(batch) => batch,

@@ -244,7 +244,8 @@ fn a_subscriber_to_new_messages_learns_how_many_were_trimmed() {
 
 #[test]
 fn members_determine_which_messages_each_is_missing() {
-    let (mut ours, mut theirs) = (log(Order::Sender), log(Order::Sender));
+    let mut ours = log(Order::Sender);
+    let mut theirs = log(Order::Sender);
     for number in 1..=6 {
         let batch = batch_of("a", number, &["x"], &[]);
         if number != 3 {
@@ -270,7 +271,8 @@ fn members_determine_which_messages_each_is_missing() {
 fn trimmed_history_is_a_gap_for_a_returning_member_but_not_for_a_new_one() {
     let keep = Keep { messages: 2, ..Keep::default() };
     let mut old = Log::new(&Settings { keep, ..Settings::default() }, 0);
-    let (mut new, mut away) = (log(Order::Sender), log(Order::Sender));
+    let mut new = log(Order::Sender);
+    let mut away = log(Order::Sender);
     away.compared(Time::ZERO);
     for number in 1..=5 {
         let batch = batch_of("a", number, &["x"], &[]);
@@ -293,13 +295,15 @@ fn trimmed_history_is_a_gap_for_a_returning_member_but_not_for_a_new_one() {
 #[test]
 fn a_subscriber_to_new_messages_gets_no_history() {
     let mut log = log(Order::Sender);
-    let (now, fresh) = (log.now(), log.first_position() | WITHOUT_HISTORY);
+    let now = log.now();
+    let fresh = log.first_position() | WITHOUT_HISTORY;
     for (number, is_history) in [(1, true), (2, false), (3, false), (4, true), (5, false)] {
         log.takes_history(is_history);
         log.insert(&batch_of("a", number, &[&number.to_string()], &[]), Time::ZERO);
     }
     for from in [now, fresh] {
-        let (mut at, mut read) = (from, Vec::new());
+        let mut at = from;
+        let mut read = Vec::new();
         for _ in 0..4 {
             let (items, next) = log.read(at, 9, 999);
             read.extend(items);

@@ -133,8 +133,8 @@ fn merging_only_the_differences_of_a_shared_list_equals_a_full_merge() {
     let first: Vec<Listed> = (0..MEMBERS).map(Listed::alive).collect();
     for (of_sender, of_receiver) in [(&first, &otherwise()), (&otherwise(), &first), (&first, &first)] {
         let interner = Interner::new(Seed::from(1));
-        let (mut sender, mut shares) =
-            (node("sender", 1, Some(&interner)), node("receiver", 2, Some(&interner)));
+        let mut sender = node("sender", 1, Some(&interner));
+        let mut shares = node("receiver", 2, Some(&interner));
         let mut alone = node("receiver", 2, None);
         // An unknown member cannot be accused, so every node first learns of all members.
         for learned in [&first, of_sender] {

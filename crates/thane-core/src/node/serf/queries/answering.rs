@@ -164,7 +164,8 @@ fn send_answer(cx: &mut Context, reply_to: &ReplyTo, to: SocketAddr, message: &[
             && *entry.name != *reply_to.name
     });
     for id in chosen {
-        let (to, name) = (cx.table[id].reached_at(), cx.table[id].name.clone());
+        let to = cx.table[id].reached_at();
+        let name = cx.table[id].name.clone();
         cx.send_serf_directly(to, &name, &message);
     }
 }

@@ -98,7 +98,8 @@ impl Queries {
         let params = &question.params;
         let timeout = params.timeout.filter(|t| !t.is_zero()).unwrap_or_else(|| default_timeout(cx));
         let filters = encode_filters(params);
-        let (source_node, at) = (cx.own_name(), cx.own_addr());
+        let source_node = cx.own_name();
+        let at = cx.own_addr();
         let (addr, addr_len) = ip_bytes(at.ip());
         // Members drop a query whose ID they have seen, so the ID must differ between clones of this node.
         let drawn = cx.rng.u32();

@@ -132,7 +132,9 @@ impl Play {
         let incarnation = self.incarnation;
         if moved && let Some(id) = self.node.cx.table.find(name) {
             let entry = &self.node.cx.table[id];
-            let (meta, versions, abilities) = (entry.meta.clone(), entry.versions, entry.abilities);
+            let meta = entry.meta.clone();
+            let versions = entry.versions;
+            let abilities = entry.abilities;
             self.node.cx.table.identify(id, &Announced { name, ip, port, meta: &meta, versions, abilities });
         }
         let meta = Some(&meta[..]);
@@ -393,7 +395,9 @@ fn every_recorded_scenario_goes_the_same_way() {
     let all: Value =
         serde_json::from_str(include_str!("../../../../tests/vectors/serf/scenarios.json")).unwrap();
     let mut wrong = Vec::new();
-    let (mut steps, mut different, mut elsewhere) = (0, 0, 0);
+    let mut steps = 0;
+    let mut different = 0;
+    let mut elsewhere = 0;
     for scenario in all["scenarios"].as_array().unwrap() {
         let mut play = Play::new();
         let name = scenario["name"].as_str().unwrap();

@@ -158,7 +158,8 @@ mod tests {
         let mut message = Vec::new();
         SerfMessage::UserEvent(event).encode(&mut message);
         assert_eq!(Extra::read(&message), Extra::default());
-        let (id, before) = (SendId { sender: u32::MAX, number: 1 }, message.len());
+        let id = SendId { sender: u32::MAX, number: 1 };
+        let before = message.len();
         for extra in [Extra { id: Some(id), clock: None }, Extra { id: Some(id), clock: Some(u64::MAX) }] {
             let mut message = message.clone();
             extra.write(&mut message);

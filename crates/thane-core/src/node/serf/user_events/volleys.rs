@@ -44,7 +44,8 @@ impl Volleys {
     pub(super) fn heard(&mut self, name: &str, ltime: u64, now: Time) {
         if let Some(volley) = self.recent.iter_mut().find(|volley| *volley.name == *name) {
             if ltime > volley.ltime {
-                (volley.ltime, volley.begun) = (ltime, now);
+                volley.ltime = ltime;
+                volley.begun = now;
             }
             if ltime >= volley.ltime {
                 volley.last = now;

@@ -92,7 +92,8 @@ impl KeyRequest {
             let id = self.session.as_deref().unwrap_or_default();
             id.parse::<SessionId>().map_err(|_malformed| Error::invalid(format!("invalid session {id:?}")))
         };
-        let (flags, index) = (self.flags, self.index);
+        let flags = self.flags;
+        let index = self.index;
         Ok(Operation::Step(match self.verb.as_str() {
             "set" => Step::Put { key, value: value()?, flags, expects: None },
             "cas" => Step::Put { key, value: value()?, flags, expects: Some(index) },

@@ -70,7 +70,8 @@ impl<'a> Plan<'a> {
         let steps_max =
             if operations.len() > limits::STEPS_MAX { limits::LARGE_STEPS_MAX } else { limits::STEPS_MAX };
         let mut spare = steps_max.saturating_sub(operations.len());
-        let (mut steps, mut effects) = (Vec::new(), Effects::default());
+        let mut steps = Vec::new();
+        let mut effects = Effects::default();
         for (at, operation) in operations.iter().enumerate() {
             let step = match operation {
                 Operation::Step(step) => step.clone(),
@@ -92,7 +93,8 @@ impl<'a> Plan<'a> {
 
     /// The total size of the values that the transaction writes and then reads back in later steps.
     pub(super) fn bytes_read_back(&self) -> usize {
-        let (mut bytes, mut effects) = (0, Effects::default());
+        let mut bytes = 0;
+        let mut effects = Effects::default();
         for (_, step) in &self.steps {
             let is_read = |key: &str| match step {
                 Step::Get(read) => key == &**read,
@@ -124,7 +126,8 @@ impl<'a> Plan<'a> {
     pub(super) fn results(&self, pairs: Vec<Pair>) -> Vec<Pair> {
         let revision = pairs.iter().map(|pair| pair.modified).max();
         let revision = revision.filter(|_| self.steps.iter().any(|(_, step)| is_write(step)));
-        let (mut results, mut effects) = (Vec::with_capacity(pairs.len()), Effects::default());
+        let mut results = Vec::with_capacity(pairs.len());
+        let mut effects = Effects::default();
         let mut pairs = pairs.into_iter().peekable();
         for (at, step) in &self.steps {
             match (&self.operations[*at], step) {

@@ -93,7 +93,8 @@ async fn read_head(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<(Resp
             return Ok((response, framing));
         }
         let Some(colon) = line.iter().position(|byte| *byte == b':') else { continue };
-        let (name, value) = (line[..colon].trim_ascii_end(), line[colon + 1..].trim_ascii());
+        let name = line[..colon].trim_ascii_end();
+        let value = line[colon + 1..].trim_ascii();
         match &name.to_ascii_lowercase()[..] {
             b"location" => response.set_location(value),
             b"transfer-encoding" if value.eq_ignore_ascii_case(b"chunked") => framing = Framing::Chunked,

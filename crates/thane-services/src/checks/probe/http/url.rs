@@ -62,7 +62,8 @@ impl Url {
                 )));
             }
         };
-        let (path, query) = (reference.path.to_owned(), reference.query.map(str::to_owned));
+        let path = reference.path.to_owned();
+        let query = reference.query.map(str::to_owned);
         match (reference.authority, base) {
             (Some(authority), _) if authority.contains(|c: char| c.is_control() || c == ' ') => {
                 Err(Problem::service("invalid character in host name"))
@@ -165,7 +166,8 @@ pub(super) fn redacted(text: &str) -> Cow<'_, str> {
 fn unescaped_password(text: &str) -> Option<Range<usize>> {
     let start = text.find("//")? + "//".len();
     let end_of_authority = start + text[start..].find(['/', '?', '#'])?;
-    let (colon, at) = (start + text[start..end_of_authority].find(':')?, text.rfind('@')?);
+    let colon = start + text[start..end_of_authority].find(':')?;
+    let at = text.rfind('@')?;
     let authority = Reference::split(text).authority?;
     let after_brackets = authority.rsplit(']').next().unwrap_or(authority);
     let has_valid_port = after_brackets.split_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_ok());

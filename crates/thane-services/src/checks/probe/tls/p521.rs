@@ -47,8 +47,10 @@ mod tests {
 
     #[test]
     fn both_sides_derive_the_same_secret() {
-        let (client, server) = (P521.start().unwrap(), P521.start().unwrap());
-        let (client_key, server_key) = (client.pub_key().to_vec(), server.pub_key().to_vec());
+        let client = P521.start().unwrap();
+        let server = P521.start().unwrap();
+        let client_key = client.pub_key().to_vec();
+        let server_key = server.pub_key().to_vec();
         let secrets = [client.complete(&server_key).unwrap(), server.complete(&client_key).unwrap()];
         assert_eq!(secrets[0].secret_bytes(), secrets[1].secret_bytes());
         assert!(P521.start().unwrap().complete(&[4; 133]).is_err(), "not a point on the curve");

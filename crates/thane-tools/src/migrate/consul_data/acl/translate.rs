@@ -75,13 +75,15 @@ impl<'a> Translation<'a> {
     /// Returns the policies and the tokens. `root_token` is not copied: the agent already accepts it, and it may be too
     /// short for a Thane token.
     pub(super) fn finish(mut self, now: SystemTime, root_token: &str) -> (Source<Rules>, Source<Token>) {
-        let (mut tokens, mut from_logins) = (Source::new(), Vec::new());
+        let mut tokens = Source::new();
+        let mut from_logins = Vec::new();
         for token in &self.acl.tokens {
             if token.secret == ANONYMOUS_SECRET {
                 self.add_anonymous(token);
                 continue;
             }
-            let (id, name) = (TokenId::of(&token.secret).accessor_id(), token_name(token));
+            let id = TokenId::of(&token.secret).accessor_id();
+            let name = token_name(token);
             match self.token(token, name.clone()) {
                 Ok(Token { expires: Some(expires), .. }) if expires <= now => {}
                 Ok(translated) => {
@@ -156,7 +158,8 @@ impl<'a> Translation<'a> {
 
     /// Returns the names of a token's policies, and generates the policies that are only implicit in Consul.
     fn policies_of(&mut self, token: &ConsulToken) -> anyhow::Result<BTreeSet<String>> {
-        let (acl, mut names) = (self.acl, BTreeSet::new());
+        let acl = self.acl;
+        let mut names = BTreeSet::new();
         for grants in acl.grants_of(token) {
             for link in &grants.policies {
                 if link.id == MANAGEMENT_POLICY {

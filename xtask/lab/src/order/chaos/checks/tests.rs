@@ -20,7 +20,8 @@ fn operation(called: u64, returned: impl Into<Option<u64>>, action: Action) -> O
 }
 
 fn read(source: Source, called: u64, returned: u64, version: impl Into<Option<u64>>) -> Observation {
-    let (called, returned) = (at(called), at(returned));
+    let called = at(called);
+    let returned = at(returned);
     Observation { source, consistency: Consistency::Stale, called, returned, version: version.into() }
 }
 
@@ -36,7 +37,8 @@ fn holds(check: Check, history: &History) -> bool {
 
 #[test]
 fn writes_without_a_response_may_take_effect_late_or_never_but_only_once() {
-    let (put, lost) = (operation(1, 2, Put(1)), operation(3, None, Put(2)));
+    let put = operation(1, 2, Put(1));
+    let lost = operation(3, None, Put(2));
     let delete = operation(3, None, Delete { expected: 1 });
     let get = |time, value| operation(time, time + 1, Read(value));
     let swap = |time, new| operation(time, time + 1, Swap { expected: Some(1), new });
